@@ -11,6 +11,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from coord._platform import forks
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import Unset
@@ -58,6 +59,7 @@ def load(registry: Registry | Unset | None, address: Address | None) -> bool:
             if address is not None:
                 from coord.metrics import http  # noqa: F401
     except (ImportError, OSError) as error:
+        reraise_interrupt(error)
         failure = f"Cannot load the metrics modules ({error})."
         remedy = "Import coord.metrics.http and coord.metrics.multiprocess while the process can still read them."
         if address is not None or not isinstance(registry, Unset):

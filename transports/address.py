@@ -14,6 +14,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError
 
@@ -147,6 +148,7 @@ def bind_endpoint(bind: Address) -> tuple[str, bool]:
     try:
         target = look_up(bind)[0]
     except (OSError, UnicodeError, IndexError) as error:
+        reraise_interrupt(error)
         raise ConfigurationError(
             f"bind: {bind.host!r} in {bind.text!r} is neither an interface nor a resolvable name ({error}). "
             f"Use an address of this machine, for example {endpoint_of('127.0.0.1', bind.port)}"
@@ -165,7 +167,8 @@ def is_ephemeral_port(port: int) -> bool:
             lowest, highest = map(int, file.read().split())
         with open("/proc/sys/net/ipv4/ip_local_reserved_ports", encoding="ascii") as file:
             kept = [[int(end) for end in part.split("-")] for part in file.read().strip().split(",") if part]
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        reraise_interrupt(error)
         return False
     return lowest <= port <= highest and not any(part[0] <= port <= part[-1] for part in kept)
 

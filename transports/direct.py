@@ -20,6 +20,7 @@ import sys
 from contextlib import suppress
 
 from coord._platform.descriptors import owned_socket
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.sigpipe import NO_SIGNAL
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
@@ -274,7 +275,8 @@ def _is_inline(accepted: socket.socket) -> bool:
 def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
     try:
         opened = owned_socket(lambda: socket.socket(socket.AF_UNIX))
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return None
     return opened if _set_up(opened, direct_address(endpoint), named=named) else None
 
@@ -293,7 +295,8 @@ def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False)
             if connect_to:
                 opened.connect(connect_to)
             is_fit = user_of(opened) == os.geteuid() != _NOBODY
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         is_fit = False
     finally:
         if not is_fit:

@@ -13,6 +13,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 
+from coord._platform.interrupts import reraise_interrupt
 from coord.transports import nonblocking
 from coord.transports.direct import LENGTH, Connection, dial_inline
 
@@ -61,7 +62,9 @@ class InlineConnection:
     def _next_piece(self, seconds: float) -> bytes | None:
         try:
             return self._read(self._socket) if self._poll.poll(seconds * 1000) else None
-        except OSError:
+        except OSError as error:
+            self._socket.close()  # a traceback may keep this object alive
+            reraise_interrupt(error)
             return None
 
     def __del__(self) -> None:
@@ -103,7 +106,8 @@ class InlineConnectionPool:
                 if connected is None
                 else InlineConnection(connected, main_connection, self._max_frame_bytes, self._clock)
             )
-        except OSError:
+        except OSError as error:
+            reraise_interrupt(error)
             return None
 
     def put_back(self, connection: InlineConnection) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.sigpipe import NO_SIGNAL
 
 try:
@@ -62,7 +63,8 @@ def send(connection: socket.socket, data: bytes) -> int:
         return sent
     try:
         return connection.send(data, NO_SIGNAL)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return -1
 
 
@@ -86,7 +88,8 @@ def receiver() -> Callable[[socket.socket], bytes | None]:
 def _receive_as_usual(connection: socket.socket) -> bytes | None:
     try:
         return connection.recv(PIECE_BYTES)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return None
 
 

@@ -9,6 +9,7 @@ import os
 import socket
 import stat
 
+from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
@@ -57,7 +58,8 @@ def _fits(path: str) -> bool:
 def _is_socket(path: str) -> bool:
     try:
         return stat.S_ISSOCK(os.lstat(path).st_mode)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return False
 
 
@@ -74,6 +76,7 @@ def _supports_sockets(directory: str) -> bool:
             probe.bind(path)
         os.unlink(path)
     except OSError as error:
+        reraise_interrupt(error)
         return error.errno not in _NO_SOCKETS
     return True
 
@@ -100,6 +103,7 @@ def _directory_of_user(directory: str, name: str) -> str:
     try:
         _make_private(found)
     except OSError as error:
+        reraise_interrupt(error)
         why = str(error)
     else:
         return found

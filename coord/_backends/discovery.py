@@ -19,6 +19,7 @@ from coord._consensus.raft.membership import is_name
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._platform.clock import clock
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError, Unavailable
@@ -49,6 +50,7 @@ def with_name(config: MemberConfig) -> MemberConfig:
             with open(path, "rb") as file:
                 name = file.read(1024).decode("ascii", "replace").strip()
     except OSError as error:
+        reraise_interrupt(error)
         raise ConfigurationError(
             f"Cannot store the member's name in {path!r} ({error}). Nothing was started. Make data_dir writable, or "
             "pass name=."
@@ -158,7 +160,8 @@ def _source_for(address: Address, *, bound: bool = False) -> str | None:
                 probe.bind((address.host, 0))
             probe.connect((address.host, address.port))
             return str(ipaddress.ip_address(probe.getsockname()[0]))
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return None
 
 
@@ -170,11 +173,11 @@ def interface_addresses() -> list[str]:
     if sys.platform != "linux":
         return []
     packed = []
-    with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+    with ignoring(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
-            with suppress(OSError):  # the interface has no IPv4 address
+            with ignoring(OSError):  # the interface has no IPv4 address
                 packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
-    with suppress(OSError), open(_IPV6_ADDRESSES, "rb") as file:
+    with ignoring(OSError), open(_IPV6_ADDRESSES, "rb") as file:
         packed += [bytes.fromhex(line[:32].decode()) for line in file]
     found = dict.fromkeys(map(ipaddress.ip_address, packed))
     return [str(address) for address in found if not address.is_loopback and not address.is_link_local]

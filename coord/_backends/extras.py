@@ -8,6 +8,7 @@ from importlib.util import module_from_spec
 
 import coord._version as version
 from coord._platform import forks
+from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
 
 #: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
@@ -49,6 +50,7 @@ def _check_release() -> None:
     try:
         spec.loader.exec_module(installed)
     except OSError as error:
+        reraise_interrupt(error)
         raise ImportError(
             f"{failure} and can no longer read it ({error}). Create the first etcd client before the package is "
             "replaced or becomes unreadable."

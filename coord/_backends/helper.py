@@ -14,7 +14,6 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import asdict, fields
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -27,6 +26,7 @@ from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Member, Status
 from coord._platform import logs
 from coord._platform.clock import clock
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.processes import this_process
 from coord._platform.spawn import PythonProcess, SpawnError
 from coord._platform.threads import ReentrantEvent, start_thread
@@ -50,7 +50,7 @@ READY, FAILED, ENDED, LOG, REPORTED = "ready", "failed", "ended", "log", "report
 def receive(read: Callable[[int], bytes]) -> Iterator[Any]:
     """Yield the messages of a stream until it ends or fails. `read(n)` returns up to n bytes."""
     unpacker = msgpack.Unpacker(use_list=False)
-    with suppress(OSError):
+    with ignoring(OSError):
         while data := read(1 << 16):
             unpacker.feed(data)
             yield from unpacker
@@ -129,6 +129,7 @@ class Helper:
             start_thread(listener, deadline)
         except BaseException as error:
             process.close(kill=not isinstance(error, SpawnError))
+            reraise_interrupt(error)
             if isinstance(error, TimeoutError):
                 raise Unavailable(
                     f"the helper process for member {self.name!r} did not start within {timeout:g} s"
@@ -163,7 +164,7 @@ class Helper:
             return process.channel.recv(size)
 
         try:
-            with suppress(TimeoutError):
+            with ignoring(TimeoutError):
                 process.wait_imported(deadline - clock())
                 self._send(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
                 for kind, *rest in receive(read):
@@ -214,7 +215,7 @@ class Helper:
 
     def _send(self, *message: Any) -> None:
         assert self._process is not None, "load() must be called first"
-        with self._writing, suppress(OSError):  # the process is gone, which `_listen` notices too
+        with self._writing, ignoring(OSError):  # the process is gone, which `_listen` notices too
             self._process.write(msgpack.packb(message))
 
     def _listen(self, process: PythonProcess) -> None:

@@ -10,13 +10,14 @@ import fcntl
 import os
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import is_retired
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord.errors import ConfigurationError, IdentityError, Unavailable
 
@@ -42,6 +43,7 @@ class Presence:
                 time.sleep(POLL_SECONDS)
         except OSError as error:
             self.release()
+            reraise_interrupt(error)
             raise ConfigurationError(
                 f"Cannot lock {directory}/{_FILE}: {error}. Check the permissions and free space of data_dir."
             ) from error
@@ -49,7 +51,7 @@ class Presence:
     def release(self) -> None:
         """Stop marking this process as a user of the data directory. This method is idempotent."""
         descriptor, self._descriptor = self._descriptor, -1
-        with suppress(OSError):
+        with ignoring(OSError):
             self._files.close(descriptor)
 
 
@@ -63,20 +65,21 @@ def is_in_use(directory: str) -> bool:
     try:
         with _opened(directory) as descriptor:
             return not _try_lock(descriptor, fcntl.LOCK_EX)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return True
 
 
 def record_left(directory: str, left: bool) -> None:
     """Record whether the member has finished leaving. Only the process that runs the member calls this."""
     # After a failure, another process repeats the attempt to leave, or the group replaces the member.
-    with suppress(OSError), _opened(directory) as descriptor:
+    with ignoring(OSError), _opened(directory) as descriptor:
         os.ftruncate(descriptor, int(left))
 
 
 def has_left(directory: str) -> bool:
     """Return whether the member has finished leaving, or has no group to leave."""
-    with suppress(OSError):
+    with ignoring(OSError):
         if os.path.getsize(f"{directory}/{_FILE}"):
             return True
     return not has_member(directory)
@@ -86,7 +89,8 @@ def has_member(directory: str) -> bool:
     """Return whether the directory's files show that it belongs to a current member of a group."""
     try:
         identity = read_identity(OsFiles(), directory)
-    except (OSError, ValueError, IdentityError):
+    except (OSError, ValueError, IdentityError) as error:
+        reraise_interrupt(error)
         return False  # no member could start from it
     return identity is not None and bool(identity.group_number) and not was_removed(directory)
 
@@ -96,7 +100,8 @@ def was_removed(directory: str) -> bool:
     try:
         identity = read_identity(OsFiles(), directory)
         return identity is not None and is_retired(OsFiles(), directory, identity)
-    except (OSError, ValueError, IdentityError):
+    except (OSError, ValueError, IdentityError) as error:
+        reraise_interrupt(error)
         return False
 
 

@@ -319,18 +319,22 @@ class Loop:
         The loop thread evaluates `condition` after each iteration, and at least once even if `deadline` has passed. If
         the member stops during the wait, raise the error that stopped it.
         """
-        (value,) = self._await(lambda: (condition(),), max(deadline - self.clock(), RESPONSE_SECONDS)) or (None,)
+        seconds = max(deadline - self.clock(), RESPONSE_SECONDS)
+        (value,) = self._await(lambda: (condition(),), seconds, idle=False) or (None,)
         if value is not None or (left := deadline - self.clock()) <= 0:
             return value
-        return self._await(condition, left)
+        return self._await(condition, left, idle=True)
 
-    def _await(self, condition: Callable[[], Any], seconds: float) -> Any:
+    def _await(self, condition: Callable[[], Any], seconds: float, *, idle: bool) -> Any:
         self.check()
         waiter = self.waiter()
         entry = (condition, waiter)
-        self.post(partial(self._conditions.add, entry))
-        if not waiter.wait(seconds):
-            self.post(partial(self._conditions.discard, entry))
+        try:
+            self.post(partial(self._conditions.add, entry))
+            (waiter.wait_idle if idle else waiter.wait)(seconds)
+        finally:
+            if waiter.answer is None:
+                self.post(partial(self._conditions.discard, entry))
         if isinstance(waiter.answer, CoordError):
             raise copy_error(waiter.answer)
         return waiter.answer

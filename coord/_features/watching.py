@@ -229,9 +229,11 @@ def watch_keys(
         def report(error: CoordError | None) -> None:
             with suppress(IndexError):
                 fn = pending.pop()
+                finalizer.detach()  # it keeps the callbacks alive, and they may reference the watch
                 source.run(lambda: check_ignored(fn(error), "watch(on_end=...)"))
 
-        watch.when_over(report)
         # A watch without a callback also ends when it is garbage-collected, for example after its `for` loop exits.
-        weakref.finalize(watch, report, None).atexit = False
+        finalizer = weakref.finalize(watch, report, None)
+        finalizer.atexit = False
+        watch.when_over(report)
     return watch

@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import signal
 
+from coord._platform.interrupts import reraise_interrupt
+
 _PR_GET_CHILD_SUBREAPER = 37
 
 
@@ -25,6 +27,7 @@ def why_noticeable() -> str:
         if _has_children():
             return "this process has child processes and may be waiting for them"
     except (OSError, ImportError, AttributeError) as error:
+        reraise_interrupt(error)
         return f"coord cannot check on this system whether the application would notice a helper process ({error})"
     return ""
 

@@ -7,6 +7,8 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from coord._platform.interrupts import reraise_interrupt
+
 #: A variable that each platform sets in its containers.
 _PLATFORMS = {
     "K_SERVICE": "Cloud Run or Knative",
@@ -50,7 +52,8 @@ def _mount_of(directory: str) -> _Mount | None:
         with open(_MOUNTS, "rb") as file:
             lines = [line.split(b" ") for line in file]
         mounts = [_Mount(_path(line[3]), _path(line[4]), _path(line[line.index(b"-") + 1])) for line in lines]
-    except (OSError, ValueError, IndexError):
+    except (OSError, ValueError, IndexError) as error:
+        reraise_interrupt(error)
         return None
     above = [mount for mount in mounts if f"{directory}/".startswith(f"{mount.path.rstrip('/')}/")]
     # A later mount hides an earlier one at the same path.

@@ -2,6 +2,7 @@
 
 A log handler can block indefinitely on a full pipe, a slow disk or a socket, and the Raft thread must never block like
 that. (A blocked stderr once hung all reads in etcd.) The writer thread exists only while there are records to write.
+If the process cannot start that thread, the caller writes the records itself.
 Handlers, levels and formats are left to the application.
 """
 
@@ -15,9 +16,9 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 
 from coord._platform.forks import ForkGuard
+from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.strings import printable, printable_lines
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
@@ -83,19 +84,27 @@ def blocking_logger(name: str) -> logging.Logger:
 
 
 def clean_up(log: Log, *steps: Callable[[], object]) -> None:
-    """Run all `steps` in order. If a step raises an exception, log it and continue with the remaining steps."""
+    """Run all `steps` in order. If a step raises an exception, log it and continue with the remaining steps.
+
+    A signal handler's exception is raised after the last step.
+    """
+    interrupt = None
     for step in steps:
         try:
             step()
-        except Exception:
+        except Exception as error:
+            interrupt = interrupt or interrupt_in(error)
             log.exception("A cleanup step failed. Continuing with the remaining steps.")
+    if interrupt is not None:
+        raise interrupt
 
 
 class _Writer:
     """Writes queued records on a background thread.
 
-    A thread that logs never waits for a lock or for another thread. This rules out `Thread.start`, which can block for
-    seconds when many threads are busy. Without a lock, the count of dropped messages may occasionally be one too low.
+    Below the thread limit, a thread that logs never waits for a lock or for another thread. This rules out
+    `Thread.start`, which can block for seconds when many threads are busy. Without a lock, the count of dropped
+    messages may occasionally be one too low.
     """
 
     def __init__(self) -> None:
@@ -111,7 +120,7 @@ class _Writer:
         self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
         self._dropped = 0
         #: The start of each message's rate limit window, and its count. Only the writer thread uses this.
-        self._repeats: dict[tuple[str, str], tuple[float, int]] = {}
+        self._repeats: dict[int, tuple[float, int]] = {}
 
     def take(self, logger: logging.Logger, record: logging.LogRecord) -> None:
         if self._pid != os.getpid():
@@ -139,8 +148,9 @@ class _Writer:
             try:
                 _thread.start_new_thread(self._write, (self._writing,))
             except RuntimeError:
-                # No thread can be started now; the next message tries again.
-                self._writing.release()
+                # At the thread limit, risk a slow handler. Otherwise even the reports of that limit would be lost.
+                with ignoring(Exception):  # a failing handler must not stop the member
+                    self._write(self._writing)
 
     def _write(self, writing: threading.Lock) -> None:
         self._ident = threading.get_ident()
@@ -182,7 +192,7 @@ def _escape(record: logging.LogRecord) -> bool:
     A record without control characters keeps its message template, which error trackers use to group records.
     """
     # If an argument cannot be formatted, the handler fails in the same way, and `logging` reports that.
-    with suppress(Exception):
+    with ignoring(Exception):
         if not (message := record.getMessage()).isprintable():
             record.msg, record.args = printable(message), ()
     if record.exc_info:
@@ -192,15 +202,15 @@ def _escape(record: logging.LogRecord) -> bool:
     return True
 
 
-def _repeat_key(record: logging.LogRecord) -> tuple[str, str]:
-    """Return a key that is equal for repeats of the same message."""
+def _repeat_key(record: logging.LogRecord) -> int:
+    """Return a hash that is equal for repeats of the same message. The text itself may contain megabytes of input."""
     args = record.args if isinstance(record.args, tuple) else ()
     raised = record.exc_info[1] if record.exc_info else None
     try:
-        return str(record.msg) % tuple(0.0 if isinstance(arg, float) else arg for arg in args), repr(raised)
+        return hash((str(record.msg) % tuple(0.0 if isinstance(arg, float) else arg for arg in args), repr(raised)))
     except Exception:
         # One of the application's values cannot be formatted. `logging` reports that itself.
-        return str(record.msg), ""
+        return hash(str(record.msg))
 
 
 _writer = _Writer()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import stat
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 
 _log = Log("coord.host")
@@ -40,6 +41,7 @@ def keep_owner(path: str, descriptor: int | None = None) -> None:
         else:
             os.fchown(descriptor, owner.st_uid, owner.st_gid)
     except OSError as error:
+        reraise_interrupt(error)
         _log.warning(
             "Cannot change the owner of %s: %s. Run chown before starting coord there as another user.", path, error
         )

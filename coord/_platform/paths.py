@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
 
 
@@ -34,5 +35,6 @@ def expand_path(path: str | os.PathLike[str]) -> str:
 def _holds_data(path: str) -> bool:
     try:
         return bool(os.listdir(path))
-    except OSError:  # a file, an unreadable directory, or nothing
+    except OSError as error:  # a file, an unreadable directory, or nothing
+        reraise_interrupt(error)
         return os.path.exists(path)

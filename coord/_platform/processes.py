@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 
@@ -40,7 +41,8 @@ def this_process() -> ProcessIdentity | None:
     """Return the identity of the current process, or None if the system does not provide it."""
     try:
         return ProcessIdentity(_host(), os.getpid(), _started(os.getpid()))
-    except (OSError, ValueError, IndexError):
+    except (OSError, ValueError, IndexError) as error:
+        reraise_interrupt(error)
         return None
 
 

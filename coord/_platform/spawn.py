@@ -18,6 +18,7 @@ from contextlib import suppress
 
 from coord._platform import forks
 from coord._platform.children import why_noticeable
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.sigpipe import NO_SIGNAL
 
 #: Where this package was imported from. Links are resolved now: a deployment may point them at another release.
@@ -77,6 +78,7 @@ class PythonProcess:
             try:
                 self.channel, theirs = _socket_pair()
             except OSError as error:
+                reraise_interrupt(error)
                 raise SpawnError(f"could not create a socket: {error}") from error
             with theirs:
                 try:
@@ -84,6 +86,7 @@ class PythonProcess:
                 # RuntimeError: gevent's Popen forks, which early releases of Python 3.12 refuse in exit handlers.
                 except (OSError, ValueError, RuntimeError, subprocess.SubprocessError) as error:
                     self.channel.close()
+                    reraise_interrupt(error)
                     raise SpawnError(f"{command[0]} could not be started: {error}") from error
             forks.register(self)
 
@@ -132,7 +135,7 @@ class PythonProcess:
         elif kill:
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(self.pid, signal.SIGKILL)
-        with suppress(OSError):
+        with ignoring(OSError):
             self.channel.shutdown(socket.SHUT_RDWR)  # wakes a thread that is reading
         self.channel.close()
         forks.unregister(self)

@@ -9,7 +9,6 @@ import os
 import queue
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from concurrent.futures._base import FINISHED, RUNNING
@@ -19,6 +18,7 @@ from typing import Any, Protocol, TypeVar
 
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
+from coord._platform.interrupts import interrupt_in, reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import CoordError, ForkedError, Unavailable
 
@@ -34,6 +34,9 @@ BRIEF_WAIT_SECONDS = 0.02
 _SOON = 0.1
 #: The longest time in seconds that the main thread blocks at once. See `wait_in_slices`.
 SIGNAL_CHECK_SECONDS = 1.0
+THREAD_LIMIT_REMEDY = (
+    "Raise the thread limit of this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
+)
 
 
 def wait_in_slices(wait: Callable[[Any], T], seconds: float | None) -> T:
@@ -95,8 +98,12 @@ class Waiter:
                 return True
         finally:
             restore_switch_interval(thread)
-        left = min(seconds - _SOON, threading.TIMEOUT_MAX)
-        return left > 0 and wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), left)
+        return seconds > _SOON and self.wait_idle(seconds - _SOON)
+
+    def wait_idle(self, seconds: float) -> bool:
+        """Wait like `wait`, but leave the switch interval alone. Use this if no request is in flight."""
+        seconds = min(max(0.0, seconds), threading.TIMEOUT_MAX)
+        return wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), seconds)
 
 
 #: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
@@ -210,24 +217,31 @@ class Bell:
     lock could deadlock if a signal handler interrupted its holder and then waited for the notifying thread."""
 
     def __init__(self) -> None:
-        self._waiting: deque[Waiter] = deque()
+        self._waiting: set[Waiter] = set()
 
     def ring(self) -> None:
         """Wake all waiters so that they recheck their predicates. Call this after changing the state."""
         while self._waiting:
-            self._waiting.popleft().done(None)
+            try:
+                waiter = self._waiting.pop()
+            except KeyError:  # another thread has just removed the last waiter
+                return
+            waiter.done(None)
 
     def wait_for(self, predicate: Callable[[], bool], seconds: float | None = None) -> bool:
         """Wait up to `seconds` for `predicate()` to become true, and return its final result."""
         deadline = clock() + (math.inf if seconds is None else seconds)
         while not predicate():
             waiter = Waiter()
-            self._waiting.append(waiter)
-            # Check again, in case the state changed before this waiter was queued.
-            if predicate():
-                return True
-            if not waiter.wait(deadline - clock()):
-                return predicate()
+            try:
+                self._waiting.add(waiter)
+                # Check again, in case the state changed before this waiter was added.
+                if predicate():
+                    return True
+                if not waiter.wait_idle(deadline - clock()):
+                    return predicate()
+            finally:
+                self._waiting.discard(waiter)
         return True
 
 
@@ -261,10 +275,10 @@ def start_thread(thread: threading.Thread, deadline: float) -> None:
             thread.start()
             return
         except RuntimeError as error:
+            reraise_interrupt(error)
             if clock() >= deadline:
                 raise Unavailable(
-                    f"Cannot start the thread {thread.name}: {error}. Nothing was started. Raise the thread limit of "
-                    "this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
+                    f"Cannot start the thread {thread.name}: {error}. Nothing was started. {THREAD_LIMIT_REMEDY}"
                 ) from error
         time.sleep(_NO_THREAD_SECONDS)  # there is no notification when a thread becomes available
 
@@ -330,8 +344,13 @@ class Dispatcher:
 
     def ensure_started(self) -> None:
         """Start the thread if tasks are queued. Call this periodically, because an earlier start may have failed."""
-        if self._thread is not None or self._tasks.empty() or not self._start_lock.acquire(blocking=False):
-            return
+        if self._thread is None and not self._tasks.empty() and not self.start():
+            _log.warning("Cannot start the thread %r, so its work is delayed. %s", self._name, THREAD_LIMIT_REMEDY)
+
+    def start(self) -> bool:
+        """Start the thread unless it has been started. Return False if the process cannot start another thread."""
+        if self._thread is not None or not self._start_lock.acquire(blocking=False):
+            return True
         thread = self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
         try:
             thread.start()
@@ -340,9 +359,10 @@ class Dispatcher:
             self._start_lock.release()
             if self._closed:
                 self.close()
-            if not isinstance(error, RuntimeError):
+            if not isinstance(error, RuntimeError) or interrupt_in(error):
                 raise
-            _log.warning("Cannot start the callback thread, so callbacks are delayed: %s", error)
+            return False
+        return True
 
     def close(self) -> None:
         """Let the thread exit after the queued tasks. Does not wait, because the caller may itself be a callback."""
@@ -371,6 +391,7 @@ class Dispatcher:
     def _work(self) -> None:
         while (task := self._tasks.get()) is not None:
             attempt(task)
+            del task  # or the last callback and its arguments would stay in memory until the next task
         self._over = True
         self._run_remaining()
 
@@ -388,7 +409,8 @@ def attempt(task: Task) -> None:
         task()
     except KeyboardInterrupt:
         raise
-    except BaseException:
+    except BaseException as error:
+        reraise_interrupt(error)
         # This includes SystemExit and asyncio.CancelledError. One callback must not kill the shared thread.
         _log.exception("A callback raised an exception. It will be called again for the next event.")
 

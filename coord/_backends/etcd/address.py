@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from coord._backends.etcd.credentials import Reloading, password_from, tls_from
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError
 
@@ -60,6 +61,7 @@ def parse(text: str) -> EtcdAddress:
         password_file = password_from(paths["password_file"]) if "password_file" in paths else None
         tls = tls_from(paths.get("ca"), paths.get("cert"), paths.get("key")) if scheme == "etcds" else None
     except (OSError, ValueError) as error:
+        reraise_interrupt(error)
         raise _refused(f"one of the files {sorted(files.values())} cannot be used: {error}") from error
     if bool(user) != bool(password or password_file):
         raise _refused("a login needs a user and a password, as in 'etcd://app@10.0.0.5?password_file=/run/secret'")

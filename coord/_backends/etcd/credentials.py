@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.strings import decode
 
@@ -34,6 +35,7 @@ class Reloading(Generic[T]):
                 value = self._load()
                 self._loaded = contents, value
         except (OSError, ValueError) as error:
+            reraise_interrupt(error)
             names = ", ".join(map(str, self._paths))
             _log.warning(
                 "Cannot reload the credentials for etcd from %s: %s. Using the previous credentials.", names, str(error)

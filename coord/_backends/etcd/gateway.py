@@ -29,6 +29,7 @@ from coord._backends.etcd.retry import ConflictRetries, backoff
 from coord._backends.etcd.stream import Stream
 from coord._platform import sigpipe
 from coord._platform.clock import clock
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.threads import ReentrantEvent
 from coord.errors import (
     AuthenticationError,
@@ -340,6 +341,7 @@ class Gateway:
                         sock.settimeout(_left(until))
             whole = True
         except _BROKEN as error:
+            reraise_interrupt(error)
             raise OutcomeUnknown(str(error) or repr(error)) from error
         finally:
             if whole and len(self._idle) < _IDLE_MAX:
@@ -377,6 +379,7 @@ class Gateway:
             self._check_open()
         except BaseException as error:
             self._drop(connection)
+            reraise_interrupt(error)
             if isinstance(error, ssl.SSLCertVerificationError) and not self.cluster_id and self.all_failed:
                 raise AuthenticationError(f"etcd's certificate is not trusted: {error}. Check ca=.") from error
             if isinstance(error, _BROKEN):

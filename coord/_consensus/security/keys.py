@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, NO_PERMISSIONS, Permissions, parse_permissions
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
 from coord._platform.strings import decode_settings
@@ -284,6 +285,7 @@ def _read(path: str) -> tuple[str, os.stat_result]:
             data = file.read(_FILE_BYTES_MAX + 1)
             found = os.fstat(file.fileno())
     except OSError as error:
+        reraise_interrupt(error)
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
     if len(data) > _FILE_BYTES_MAX:
         raise ConfigurationError(f"{path} is too large to be a key file or a key list")
@@ -308,7 +310,8 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
     """Return values that change whenever the file changes, or None if the file is missing."""
     try:
         found = os.stat(path)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino
 

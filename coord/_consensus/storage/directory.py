@@ -23,6 +23,7 @@ from coord._consensus.storage.records import unknown_format
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
 from coord._platform.descriptors import Descriptors
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
 from coord.errors import ConfigurationError, IdentityError, StorageError
 
@@ -112,7 +113,8 @@ def no_longer_belongs_to(directory: str, incarnation: int | None) -> bool:
     """
     try:
         found = read_identity(OsFiles(), directory)
-    except (OSError, ValueError, IdentityError):
+    except (OSError, ValueError, IdentityError) as error:
+        reraise_interrupt(error)
         return False
     return found is None or incarnation not in (None, found.incarnation)
 
@@ -121,7 +123,8 @@ def belongs_to(directory: str, incarnation: int) -> bool:
     """Return whether `directory` belongs to `incarnation`. Returns False if the identity cannot be read."""
     try:
         found = read_identity(OsFiles(), directory)
-    except (OSError, ValueError, IdentityError):  # ValueError includes an invalid path
+    except (OSError, ValueError, IdentityError) as error:  # ValueError includes an invalid path
+        reraise_interrupt(error)
         return False
     return found is not None and found.incarnation == incarnation
 
@@ -233,6 +236,7 @@ def open_directory(
             try:
                 write_identity(disk, path, found)
             except OSError as error:
+                reraise_interrupt(error)
                 raise _not_usable(path, error) from error
         check_identity(path, found, group, name, fingerprint)
     except BaseException:
@@ -249,13 +253,15 @@ def is_locked(path: str) -> bool:
     files = Descriptors()
     try:
         descriptor = files.open(f"{path}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return False
     try:
         # Use a shared lock, so that processes that are only checking do not mistake each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
     except OSError as error:
+        reraise_interrupt(error)
         return isinstance(error, BlockingIOError)
     finally:
         files.close(descriptor)
@@ -276,7 +282,8 @@ def boot_id() -> bytes:
     try:
         with open(_BOOT_ID, "rb") as file:
             return file.read(_BOOT_BYTES_MAX).strip()
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return b""
 
 
@@ -290,6 +297,7 @@ def make(files: Files, path: str) -> None:
             "Remove the file or use another data_dir."
         ) from error
     except OSError as error:
+        reraise_interrupt(error)
         raise _not_usable(path, error) from error
 
 
@@ -304,6 +312,7 @@ def _refuse_foreign(files: Files, path: str) -> None:
     try:
         names = [name for name in files.names(path) if name not in _IGNORED]
     except OSError as error:
+        reraise_interrupt(error)
         raise _not_usable(path, error) from error
     if IDENTITY in names:
         return
@@ -334,6 +343,7 @@ def take_lock(files: Files, path: str) -> int:
             "needs its own data_dir."
         ) from error
     except OSError as error:
+        reraise_interrupt(error)
         if error.errno in (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS):
             raise ConfigurationError(
                 f"data_dir {path!r} is on a file system without file locks ({error}), so two processes could corrupt "
@@ -346,6 +356,7 @@ def _read_or_explain(files: Files, path: str) -> StoredIdentity | None:
     try:
         return read_identity(files, path)
     except (DamagedIdentity, OSError) as error:
+        reraise_interrupt(error)
         if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE, errno.EACCES):
             raise _not_usable(path, error) from error  # the file may be intact, so do not advise emptying the directory
         raise StorageError(

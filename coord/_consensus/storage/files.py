@@ -9,7 +9,6 @@ full disk would then kill the application's process with a signal instead of rai
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import os
@@ -18,6 +17,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from coord._platform.descriptors import Descriptors
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
@@ -105,6 +105,7 @@ class OsFiles:
         try:
             return self._descriptors.open(path, flags, mode)
         except OSError as error:
+            reraise_interrupt(error)
             if error.errno not in (errno.EMFILE, errno.ENFILE) or self._spare < 0:
                 raise
         with self._spare_lock:
@@ -117,7 +118,7 @@ class OsFiles:
         """Reopen the spare file descriptor if it is not open. Call this after closing another descriptor."""
         with self._spare_lock:
             if self._spare < 0:
-                with contextlib.suppress(OSError):
+                with ignoring(OSError):
                     self._spare = self._descriptors.open(os.devnull, _READ)
 
     def make_directory(self, path: str) -> None:
@@ -174,7 +175,8 @@ class OsFiles:
             return not os.path.samestat(os.fstat(handle), os.lstat(path))
         except (FileNotFoundError, NotADirectoryError):
             return True
-        except OSError:
+        except OSError as error:
+            reraise_interrupt(error)
             return False
 
     def create(self, path: str, size: int) -> int:
@@ -218,7 +220,7 @@ class OsFiles:
             fcntl.flock(handle, fcntl.LOCK_UN)
         if owner is not None and self._spare >= 0:
             spare, self._spare = self._spare, -1
-            with contextlib.suppress(OSError):
+            with ignoring(OSError):
                 self._descriptors.close(spare)
         self._close(handle)
 
@@ -287,6 +289,7 @@ def _allocate(descriptor: int, size: int) -> None:
     try:
         os.posix_fallocate(descriptor, 0, size)
     except (AttributeError, OSError) as error:
+        reraise_interrupt(error)
         # Some file systems do not support this call, and macOS lacks it. With a sparse file, a full disk would only be
         # detected when a record is written, and the log cannot continue after a failed write.
         if isinstance(error, OSError) and error.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):

@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -202,5 +203,6 @@ def _load_zone(tz: object) -> tzinfo:
 def _find_zone(name: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):  # the last two: another kind of file, or a directory
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # the last two: another kind of file, or a directory
+        reraise_interrupt(error)
         return None

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from typing import Any
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -131,6 +132,7 @@ class TokenTable:
             with closing(connection.cursor()) as cursor:
                 cursor.execute(self._insert.text, self._insert.bind(values))
         except Exception as error:
+            reraise_interrupt(error)
             # Match by name, because every driver has its own class and not all raise IntegrityError for a duplicate. A
             # deadlock, lost connection or serialization failure ends the transaction, so it must reach the caller.
             if any(kind.__name__ == "OperationalError" for kind in type(error).__mro__):
@@ -140,6 +142,7 @@ class TokenTable:
             try:
                 execute_statement(connection, "ROLLBACK TO SAVEPOINT coord_fence")
             except Exception as error:
+                reraise_interrupt(error)
                 # The database has rolled back the whole transaction, including its earlier statements.
                 raise failure from error
         execute_statement(connection, "RELEASE SAVEPOINT coord_fence")

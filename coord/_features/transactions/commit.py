@@ -21,6 +21,7 @@ from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.records import TransactionRecords
 from coord._features.transactions.recovery import Branch, is_due
+from coord._platform.interrupts import interrupt_in, reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import (
     Conflict,
@@ -59,6 +60,8 @@ class Commit:
         self._blocking_intent = ""
         self._pins = False
         self._mixed: HeuristicMixed | None = None
+        #: A signal handler's exception. `end` raises it after finishing the other branches.
+        self._interrupt: BaseException | None = None
 
     @property
     def is_aborted(self) -> bool:
@@ -80,6 +83,7 @@ class Commit:
         except TransactionAborted:
             raise
         except Exception as error:
+            reraise_interrupt(error)
             if self._state == ABORTED:
                 of_group = isinstance(error, CoordError)
                 retryable = (
@@ -187,6 +191,8 @@ class Commit:
         finally:
             if self._mixed is not None:
                 raise self._mixed
+            if self._interrupt is not None:
+                raise self._interrupt
 
     def _finish(self, branch: Branch) -> bool:
         participant, guarantee = branch.participant, branch.guarantee
@@ -247,6 +253,7 @@ class Commit:
         except HeuristicMixed as error:
             self._record_mixed(error)
         except Exception as error:
+            self._interrupt = self._interrupt or interrupt_in(error)
             _log.warning(
                 "Transaction %s is %s, but finishing it at resource %r failed: %s",
                 self.id,

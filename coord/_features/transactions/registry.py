@@ -26,6 +26,7 @@ from coord._features.transactions.three_phase_participant import (
 )
 from coord._member.replica import Replica
 from coord._platform.callbacks import check_sync
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, Conflict, QueueFull, Unavailable
 
@@ -192,6 +193,7 @@ class Transactions:
                         branch = stack.enter_context(connected(resource))
                     state = branch.finish(records, status)
             except Exception as error:
+                reraise_interrupt(error)
                 _log.warning("Resource %r cannot finish transaction %s now: %s", resource.name, status.id, repr(error))
             else:
                 status = replace(status, state=state) if status.state in (INTENT, IN_DOUBT) else status

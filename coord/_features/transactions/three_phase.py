@@ -21,6 +21,7 @@ from coord._features.transactions.recovery import Branch, check_name
 from coord._features.transactions.registry import Transactions, is_registered
 from coord._features.transactions.three_phase_participant import branch_id, is_retryable, require_recoverable
 from coord._member.replica import Replica
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log, clean_up
 from coord._platform.strings import plain
 from coord.errors import (
@@ -139,6 +140,7 @@ class ThreePhaseTransaction:
         except HeuristicMixed:
             raise
         except Exception as error:
+            reraise_interrupt(error)
             if self._state == ABORT:
                 raise TransactionAborted(str(error).partition("; ")[0] or repr(error), is_retryable(error)) from error
             raise TransactionInDoubt(self.id, why=repr(error)) from error
@@ -227,9 +229,9 @@ class ThreePhaseTransaction:
     def _end(self) -> None:
         self._done, committed = True, self._state == COMMIT
         ledger_of(self._caller).count("in_doubt" if self._state == YES else self._state.decode())
-        if self._state != YES:
-            clean_up(_log, *(partial(self._finish, branch) for branch in self._branches))
-        clean_up(_log, *(partial(branch.participant.release, committed) for branch in self._branches))
+        finish = [] if self._state == YES else [partial(self._finish, branch) for branch in self._branches]
+        release = [partial(branch.participant.release, committed) for branch in self._branches]
+        clean_up(_log, *finish, *release)
         if committed:
             run_commit_hooks([branch.participant for branch in self._branches])
 

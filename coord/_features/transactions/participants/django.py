@@ -13,6 +13,7 @@ from coord._features.transactions.participants.base import BEST_EFFORT, RECOVERA
 from coord._features.transactions.participants.driver import FAILED
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.participants.wrapper import Adapt, Wrapper
+from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError, TransactionAborted
 
 
@@ -224,7 +225,8 @@ class DjangoConnection(Wrapper):
     def tpc_commit(self, xid: Xid | None = None) -> None:
         try:
             super().tpc_commit(xid)
-        except Exception:
+        except Exception as error:
+            reraise_interrupt(error)
             if not (self._prepared and self.guarantee == RECOVERABLE and self._is_lost):
                 raise
             # The commit is decided. Recovery would finish it too, but the hooks expect to read the new rows.

@@ -6,12 +6,12 @@ SQLAlchemy's own two-phase commit is not used, because it rolls a prepared trans
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
 from typing import Any, cast
 
 from coord._features.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.participants.wrapper import Adapt, Wrapper
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord.errors import ConfigurationError, HeuristicMixed, TransactionAborted
 
 _FLUSHES_MAX = 100
@@ -83,7 +83,7 @@ class SQLAlchemySession(Wrapper):
             raise
         except Exception:
             # SQLAlchemy has not seen the error. If the connection is lost, this makes the pool replace its connections.
-            with suppress(Exception):
+            with ignoring(Exception):
                 self._session.rollback()
             raise
 
@@ -108,7 +108,7 @@ class SQLAlchemySession(Wrapper):
             raise
 
     def tpc_rollback(self, xid: Xid | None = None) -> None:
-        with suppress(Exception):  # the whole transaction is rolled back next
+        with ignoring(Exception):  # the whole transaction is rolled back next
             while not self._connection_returned and (savepoint := self._session.get_nested_transaction()):
                 savepoint.rollback()
         if self._mixed is not None:
@@ -173,6 +173,7 @@ class SQLAlchemySession(Wrapper):
                 while savepoint := session.get_nested_transaction():
                     savepoint.commit()
             except Exception as error:
+                reraise_interrupt(error)
                 raise TransactionAborted(
                     f"the Session could not be flushed: {error}", is_transient_for_participant(error)
                 ) from error
@@ -198,8 +199,9 @@ class SQLAlchemySession(Wrapper):
                 self._inner.tpc_rollback()
         except HeuristicMixed as mixed:
             self._mixed = mixed
-        except Exception:
+        except Exception as error:
             connection.invalidate()  # closing it rolls back too, and the error that caused the rollback stays visible
+            reraise_interrupt(error)
         finally:
-            with suppress(Exception):
+            with ignoring(Exception):
                 self._release_driver(False)

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from support.ports import free_port
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 HTTP = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
@@ -49,11 +49,12 @@ def test_the_client_connects_once_the_member_listens(answer: bytes, keys: coord.
     address, service = f"tcp://127.0.0.1:{port}", OtherService(port, answer)
     with ThreadPoolExecutor(1) as other:
         attached = other.submit(coord.connect, address, keys=keys, timeout=MAX_WAIT)
+        until(lambda: service.callers, "the first attempt")
         # Long enough to observe the backoff. A slow machine only reduces the number of attempts.
         pause = threading.Event()
         pause.wait(1.5)
         assert not attached.done()
-        assert 0 < service.callers < 40
+        assert service.callers < 40
         service.close()
         with coord.Node("a", bind=address, peers={"a": address}, keys=keys, registry=None) as node:
             node.config["x"] = 1

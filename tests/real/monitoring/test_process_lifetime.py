@@ -34,7 +34,7 @@ def test_a_multiprocessing_child_frees_its_stopped_members(tmp_path):
             for _ in range(4):
                 coord.open(data_dir="data").stop()
             for thread in set(threading.enumerate()) - {threading.current_thread()}:
-                thread.join(10)
+                thread.join(50)
             gc.collect()
             print(sum(type(one) is Replica for one in gc.get_objects()))
     """

@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from coord._consensus.machine.records import make_row
-from support.node_group import Group
+from support.node_group import STEADY, Group
 from support.waiting import MAX_WAIT, until
 
 
@@ -60,7 +60,7 @@ def test_pitfall_52_the_odd_one_stops_itself(make_group: Callable[..., Group], d
 
 
 def test_members_with_equal_hashes_keep_running(make_group: Callable[..., Group]) -> None:
-    group = make_group(snapshot_entries=20)
+    group = make_group(options=STEADY, snapshot_entries=20)
     group.start()
     _write(group.leader(), 100)
     reports = until(

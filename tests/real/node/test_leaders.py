@@ -66,7 +66,7 @@ def test_a_client_gets_the_history_from_its_member(three: Group, leader: Partiti
 
 
 def test_changes_before_a_restart_have_no_timestamp(make_group: Callable[..., Group]) -> None:
-    group = make_group(durable=True)
+    group = make_group(options=STEADY, durable=True)
     group.start()
     before = group.leader()
     before.cluster.transfer_leadership()

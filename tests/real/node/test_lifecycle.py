@@ -18,7 +18,7 @@ from coord._member import snapshots
 from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.threads import Waiter
-from support.node_group import QUICK, Group, converged
+from support.node_group import QUICK, STEADY, Group, converged
 from support.waiting import MAX_WAIT, until
 
 
@@ -440,7 +440,7 @@ def test_a_group_grows_from_two_to_three(make_group: Callable[..., Group]) -> No
 
 
 def test_a_restart_of_all_keeps_everything(make_group: Callable[..., Group]) -> None:
-    group = make_group(durable=True)
+    group = make_group(options=STEADY, durable=True)
     group.start()
     group.leader()
     for number in range(30):
@@ -462,7 +462,7 @@ def test_a_restart_of_all_keeps_everything(make_group: Callable[..., Group]) -> 
 def test_a_member_that_missed_more_than_the_log_keeps_gets_a_snapshot(
     make_group: Callable[..., Group], durable: bool
 ) -> None:
-    group = make_group(durable=durable, snapshot_entries=25, snapshot_chunk_bytes=1024)
+    group = make_group(options=STEADY, durable=durable, snapshot_entries=25, snapshot_chunk_bytes=1024)
     group.start("a", "b")
     leader = group.leader()
     for number in range(200):

@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import socket
 import sys
-import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import wraps
 
 import coord
 from opening.scenario import in_child, open_here, scenario
@@ -20,27 +18,14 @@ from support.waiting import MAX_WAIT, until
 _INERT = ("anon_inode:[eventfd]", "anon_inode:[eventpoll]")
 
 
-def retried(attempt: Callable[[], None]) -> Callable[[], None]:
-    """Register a scenario that passes if one of its attempts does. A fork may coincide with a short read of /proc or
-    with a connection that libzmq has not reported yet, but a descriptor that coord forgets shows in every attempt."""
-
-    @wraps(attempt)
-    def run() -> None:
-        top = os.getcwd()
-        for _ in range(5):
-            os.chdir(tempfile.mkdtemp(dir=top))
-            with suppress(AssertionError):
-                return in_child(attempt)
-        raise AssertionError("every attempt has failed")
-
-    return scenario(run)
-
-
 def descriptors() -> dict[int, str]:
     found = {}
     for number in os.listdir("/proc/self/fd"):
         with suppress(FileNotFoundError):
-            found[int(number)] = os.readlink(f"/proc/self/fd/{number}")
+            name = os.readlink(f"/proc/self/fd/{number}")
+            # A fork may coincide with a short read of /proc. The only file there that coord keeps open is statm.
+            if not name.startswith("/proc/") or name.endswith("/statm"):
+                found[int(number)] = name
     return found
 
 
@@ -76,7 +61,7 @@ def fork_during(event: str, matches: Callable[..., bool], act: Callable[[], obje
     thread.join()
 
 
-@retried
+@scenario
 def a_child_has_no_descriptor_of_a_running_handle() -> None:
     check = checker(ignored=())
     here = open_here()
@@ -84,7 +69,7 @@ def a_child_has_no_descriptor_of_a_running_handle() -> None:
     check()
 
 
-@retried
+@scenario
 def a_child_has_no_connection_of_a_member_with_peers_commands_and_scrapes() -> None:
     command, scrape = socket.socket(socket.AF_UNIX), socket.socket()
     peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
@@ -96,23 +81,25 @@ def a_child_has_no_connection_of_a_member_with_peers_commands_and_scrapes() -> N
         command.connect("data/control.sock")
         scrape.connect(("127.0.0.1", port))
         until(lambda: sum("request" in thread.name for thread in threading.enumerate()) == 2, "both are accepted")
+        # libzmq reports a new connection asynchronously. Another write makes both members read those reports.
+        here.config["k"] = 2
         check()
 
 
-@retried
+@scenario
 def a_child_has_no_descriptor_of_a_start() -> None:
     check, here = checker(), open_here(lazy=True)
     fork_during("os.truncate", lambda *arguments: True, here.start, check)
 
 
-@retried
+@scenario
 def a_child_has_no_descriptor_of_a_takeover() -> None:
     check, first = checker(), open_here()
     open_here()
     fork_during("os.truncate", lambda *arguments: True, first.stop, check)
 
 
-@retried
+@scenario
 def a_child_has_no_descriptor_of_a_snapshot() -> None:
     check, here = checker(), open_here(options={"snapshot_entries": 10})
 
@@ -123,7 +110,7 @@ def a_child_has_no_descriptor_of_a_snapshot() -> None:
     fork_during("os.rename", lambda old, new, *rest: "snap" in new, write, check)
 
 
-@retried
+@scenario
 def a_child_has_no_descriptor_of_a_stop() -> None:
     check, here = checker(), open_here()
     fork_during("os.remove", lambda path, *rest: "alive-" in path, here.stop, check)

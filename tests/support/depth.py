@@ -32,7 +32,7 @@ QUICK = [
     )
 ]
 #: The entry points on which the README's command runs the conformance suite: the forms of `coord.open`.
-QUICK_ENTRY_POINTS = ("open", "worker", "helper", "fork")
+QUICK_ENTRY_POINTS = ("open", "worker", "helper", "fork", "aio-open")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -13,7 +13,7 @@ from coord.cli.settings import NodeSettings, add_arguments, parse_peers, setting
 from coord.errors import ConfigurationError
 from coord.options import Options
 
-needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="tomllib came with Python 3.11")
+needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 
 FILE = """
 name = "file"
@@ -115,7 +115,7 @@ def test_a_file_that_is_not_there() -> None:
     assert refusal("--config", "/nowhere") == "/nowhere cannot be read: No such file or directory"
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 11), reason="tomllib came with Python 3.11")
+@pytest.mark.skipif(sys.version_info >= (3, 11), reason="platform: tomllib came with Python 3.11")
 def test_before_python_3_11_a_file_is_refused() -> None:
     assert "flags or environment variables instead" in refusal("--config", "/nowhere")
 

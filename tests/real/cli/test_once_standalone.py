@@ -156,7 +156,7 @@ def test_ttls_of_a_job_count_the_time_without_a_member(directory: Path, monkeypa
     assert records(directory) == [("report", "monday", "done", 3, "web")]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.skipif(os.geteuid() != 0, reason="platform: needs root")
 def test_root_leaves_all_files_to_the_owner_of_the_directory(directory: Path, start_job) -> None:
     for path in (directory, *directory.iterdir()):
         os.chown(path, 12345, 12345)

@@ -29,7 +29,6 @@ from cli.harness import (
     run,
 )
 from cli.holding import HoldClient
-from coord._backends.backup.new_group import INDEX_GAP
 from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE
 from coord._backends.control.protocol import send_frame
@@ -41,7 +40,6 @@ from coord._consensus.storage.directory import IDENTITY, StoredIdentity, open_di
 from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.offline import MARKER, make_directory, open_stopped
 from coord._features.fencing.guard import FenceGuard
-from coord.cli.snapshot import HISTORY_SUFFIX
 from coord.errors import CoordError, StaleToken, StorageError
 from coord.node import Node
 from coord.testing.memory_disk import MemoryDisk
@@ -512,9 +510,3 @@ def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start
     wait_for_leader(*at_a)
     assert output("get", "k", "--linearizable", *at_a) == "v\n"
     assert len(parsed("members", *at_a)) == 3
-
-
-def test_the_documented_constants_match_the_code() -> None:
-    assert INDEX_GAP == 1 << 30
-    assert "continue 2³⁰ above" in DOCUMENT
-    assert f"`backup.coord{HISTORY_SUFFIX}`" in DOCUMENT

@@ -142,7 +142,9 @@ def test_a_thread_that_cannot_start_is_a_failed_lookup(monkeypatch: pytest.Monke
         (["127.0.0.1", "127.0.0.2"], {}, "0.0.0.0", "127.0.0.1"),
         pytest.param(["127.0.0.2"], {}, "0.0.0.0", "127.0.0.2", id="secondary address"),
         (["::1", "127.0.0.1"], {"bind": "tcp://*:7400"}, "*", "127.0.0.1"),
-        pytest.param(["::1"], {}, "[::]", "[::1]", marks=pytest.mark.skipif(not has_ipv6(), reason="no IPv6")),
+        pytest.param(
+            ["::1"], {}, "[::]", "[::1]", marks=pytest.mark.skipif(not has_ipv6(), reason="platform: no IPv6")
+        ),
         ([], {"bind": "tcp://127.0.0.5:7400"}, "127.0.0.5", "127.0.0.5"),
         ([], {"advertise": "tcp://[FD00:0::5]:7400"}, "[::]", "[fd00::5]"),
     ],

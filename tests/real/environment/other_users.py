@@ -20,7 +20,7 @@ OTHER_UID = 23456
 def as_other_user(code: str, *arguments: str | Path, group: int = OTHER_UID) -> str:
     """Run `code` as `OTHER_UID`, and return its output. Skips the test if this process cannot change its user."""
     if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
-        pytest.skip("only root can become another user")
+        pytest.skip("platform: only root can become another user")
     become = ["setpriv", f"--reuid={OTHER_UID}", f"--regid={group}", "--clear-groups"]
     script = f'{_expose_paths()}exec "$@"'
     done = subprocess.run(

@@ -86,7 +86,7 @@ def test_a_full_disk_is_survived_without_preallocation(tmp_path: Path) -> None:
     """Some Linux file systems cannot preallocate either."""
     container = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs -o size=2m tmpfs "$0" && exec "$@"', str(tmp_path))
     if os.geteuid() != 0 or shutil.which("unshare") is None:
-        pytest.skip("mounting takes root and unshare")
+        pytest.skip("platform: mounting takes root and unshare")
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("mounting is not allowed here")
+        pytest.skip("platform: mounting is not allowed here")
     assert run(FILLS_UP, str(tmp_path), before=container) == "goes on\n"

@@ -129,7 +129,7 @@ def test_pid_1_reaps_orphans(directory: Path) -> None:
     """In a container that runs `coord lock run` and nothing else."""
     container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("only root can make a container here")
+        pytest.skip("platform: only root can make a container here")
     run = [
         sys.executable,
         "-m",

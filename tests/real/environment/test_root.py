@@ -15,7 +15,7 @@ from cli.harness import output
 from coord._platform.ownership import keep_owner
 from environment.other_users import OTHER_UID, as_other_user
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="platform: needs root")
 
 SERVICE = """
 import sys, coord

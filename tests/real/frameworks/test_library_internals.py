@@ -6,7 +6,6 @@ test starts processes.
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import subprocess
 import sys
@@ -49,7 +48,7 @@ def test_pyzmq():
         assert link._extension_path().endswith(".so")
 
 
-@pytest.mark.skipif(importlib.util.find_spec("tooz") is None, reason="tooz needs Python 3.11")
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11")
 def test_tooz():
     # In a subprocess, because tooz imports eventlet, which then warns at every fork.
     command = [sys.executable, "-c", "from frameworks.test_library_internals import check_tooz; check_tooz()"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import subprocess
 import sys
@@ -12,7 +11,7 @@ import pytest
 from support.checkout import search_path
 from support.waiting import LONG_WAIT
 
-pytestmark = pytest.mark.skipif(importlib.util.find_spec("tooz") is None, reason="tooz needs Python 3.11")
+pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11")
 
 
 def test_driver_scenarios() -> None:

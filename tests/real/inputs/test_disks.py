@@ -26,9 +26,9 @@ def mounted(member: MemberProcess, options: str) -> MemberProcess:
     member.data_dir.mkdir()
     member.prefix = ["unshare", "--mount", "sh", "-c", _MOUNT % options, str(member.data_dir)]
     if os.geteuid() != 0 or shutil.which("unshare") is None:
-        pytest.skip("mounting takes root and unshare")
+        pytest.skip("platform: mounting takes root and unshare")
     if subprocess.run([*member.prefix, "true"], capture_output=True, check=False).returncode != 0:
-        pytest.skip("mounting is not allowed here")
+        pytest.skip("platform: mounting is not allowed here")
     return member
 
 
@@ -52,7 +52,7 @@ def test_a_disk_that_cannot_be_used(tmp_path: Path, options: str, error: type[Ex
 
 def test_a_directory_without_permission(tmp_path: Path) -> None:
     if os.geteuid() == 0:
-        pytest.skip("root may do anything")
+        pytest.skip("platform: root may do anything")
     (tmp_path / "a").mkdir(mode=0o500)
     with pytest.raises(coord.ConfigurationError, match="Permission denied"):
         coord.Node("a", data_dir=tmp_path / "a", registry=None).start()

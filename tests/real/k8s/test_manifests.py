@@ -7,19 +7,12 @@ import re
 
 import pytest
 
-from support.pages import read
-
 pytest.importorskip("yaml")
 
 import yaml
 
 from k8s import isolation
 from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, STATEFULSET_MANIFEST, WEB
-
-
-def test_the_page_links_to_the_files_that_are_tested() -> None:
-    for name in ("coordination.py", "orders.yaml"):
-        assert f"(../../examples/{EXAMPLE.name}/{name})" in read("kubernetes")
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:

@@ -118,10 +118,10 @@ def other_seed(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
 @pytest.fixture(scope="module", params=VERSIONS)
 def other_python(request: pytest.FixtureRequest) -> Iterator[ReplayProcess]:
     if request.param == "{}.{}".format(*sys.version_info[:2]):
-        pytest.skip("it is this one")
+        pytest.skip("platform: this Python version runs the tests")
     python = find_python(request.param)
     if python is None:
-        pytest.skip("it is not on this machine")
+        pytest.skip("this Python version is not installed")
     other = ReplayProcess(python, "random")
     try:
         version, _ = other.hello()

@@ -66,7 +66,7 @@ def healthy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredGroup
             try:
                 running.enter_context(closing(groups["disk full"].limit_disk()))
             except PermissionError:
-                pytest.skip("needs to mount a small disk")
+                pytest.skip("platform: needs to mount a small disk")
         for group in groups.values():
             running.enter_context(group)
         targets = [target for group in groups.values() for target in group.targets]

@@ -108,7 +108,7 @@ def crowded() -> Iterator[None]:
     """Open more file descriptors than `select.select` supports."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < 2000:
-        pytest.skip("the limit on file descriptors is too low")
+        pytest.skip("platform: the limit on file descriptors is too low")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2000), hard))
     taken = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     yield

@@ -249,7 +249,7 @@ def test_a_metrics_port_alone_does_not_keep_the_member(directory: Path) -> None:
 def test_the_member_stays_if_pid_1_belongs_to_the_application(directory: Path) -> None:
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
     if not shutil.which("unshare") or subprocess.run([*container, "true"], capture_output=True).returncode:
-        pytest.skip("PID namespaces are not available")
+        pytest.skip("platform: PID namespaces are not available")
     program = """
         if os.fork():  # the master is PID 1, and the worker runs the member
             os._exit(os.waitstatus_to_exitcode(os.wait()[1]))

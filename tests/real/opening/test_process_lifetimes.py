@@ -55,7 +55,7 @@ def test_a_process_gets_its_lock_back_after_exec(directory: Path, opened: Opener
 def test_a_process_gets_its_lock_back_after_a_container_restart(directory: Path) -> None:
     container = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("only root can make a container here")
+        pytest.skip("platform: only root can make a container here")
     for _ in range(2):
         process = run(directory / "data", 1, *container)
         assert read_line(process) == "True\n"

@@ -87,7 +87,7 @@ def test_a_forked_child_leaves_its_parents_watches_alone(connect):
         assert client.config.put("k", 1)
 
 
-@pytest.mark.skipif(os.geteuid() == 65534, reason="nobody gets no direct connection")
+@pytest.mark.skipif(os.geteuid() == 65534, reason="platform: nobody gets no direct connection")
 def test_a_client_keeps_its_lock_when_its_direct_connection_ends(connect):
     client = connect()
     hold, loop = client.lock("x").acquire(), client._caller.loop

@@ -136,7 +136,7 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
         timeout=2 * LONG_WAIT,
     )
     if "strace cannot attach" in run.stderr:
-        pytest.skip("strace may not attach here")
+        pytest.skip("platform: strace may not attach here")
     assert run.returncode == 0, run.stdout + run.stderr
     counts = [re.match(r"(\d+) writes: synced by ([23]) of 3", line) for line in run.stdout.splitlines()]
     assert sum(int(found[1]) for found in counts if found) == 30

@@ -70,7 +70,7 @@ def test_a_missing_library_or_function_is_not_found():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the usual calls stand in")
-@pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="there is no lock to keep")
+@pytest.mark.skipif(not getattr(sys, "_is_gil_enabled", lambda: True)(), reason="platform: there is no lock to keep")
 def test_the_calls_do_not_release_the_gil(pair, dealers):
     dealers[0].connect("inproc://other")
     send, receive = link.sender(dealers[0]), nonblocking.receiver()

@@ -152,7 +152,7 @@ def test_an_abstract_path(tmp_path: Path) -> None:
 @pytest.mark.parametrize("bind", ["tcp://*:0", "tcp://0.0.0.0:0", "tcp://localhost:0", "tcp://lo:0", "tcp://[::1]:0"])
 def test_ways_to_listen(bind: str) -> None:
     if "[" in bind and not has_ipv6():
-        pytest.skip("this system has no IPv6")
+        pytest.skip("platform: this system has no IPv6")
     transport = ZeroMQTransport(bind)
     transport.start()
     port = transport.address.rpartition(":")[2]

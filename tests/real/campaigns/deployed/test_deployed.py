@@ -22,7 +22,7 @@ ONE_OF_EACH_FAMILY = (
 @pytest.fixture(autouse=True)
 def needs_namespaces() -> None:
     if not namespaces_allowed():
-        pytest.skip("network namespaces need root, iproute2 and util-linux")
+        pytest.skip("platform: network namespaces need root, iproute2 and util-linux")
 
 
 def test_a_deployment_survives_a_partition_a_reset_a_kill_and_a_pause(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ SCENARIOS = [
 @pytest.mark.parametrize("one", SCENARIOS)
 def test_fault(one: Scenario, tmp_path: Path) -> None:
     if not network_for(one.network):
-        pytest.skip("network namespaces are not permitted here")
+        pytest.skip("platform: network namespaces are not permitted here")
     print_row(HEAD, run(one, tmp_path).cells())
 
 

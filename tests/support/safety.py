@@ -1,14 +1,9 @@
-"""Safety assertions for tests without a checker of their own. They must hold however busy the machine is."""
+"""Checks that replicas have not diverged."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Any
-
-
-def never(found: object, what: str) -> None:
-    """Fail with the message `what` if `found` is true."""
-    assert not found, what
 
 
 def check_states(statuses: Iterable[Mapping[str, Any]]) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 import coord
 from conformance.holds import in_thread
-from support.safety import never
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
@@ -31,7 +30,7 @@ def test_a_second_worker_takes_half_of_the_items_and_returns_them_when_it_closes
     moved, kept = second.wait_for(3), first.wait_for(3)
     assert sorted([*moved, *kept]) == list(range(6))
     assert all(kept[item] is before[item] and not kept[item].stopping.is_set() for item in kept)
-    never([item for item in moved if before[item].held() or second.tokens[item] <= first.tokens[item]], "overlap")
+    assert not [item for item in moved if before[item].held() or second.tokens[item] <= first.tokens[item]], "overlap"
     owners = dict.fromkeys(kept, here.name) | dict.fromkeys(moved, other.name)
     until(lambda: first.shards.owners() == owners == second.shards.owners(), "the owners")
 
@@ -71,7 +70,7 @@ def test_a_slow_function_keeps_its_own_item_and_no_other(here, other, name):
     second = Worker(other.shards(name, count=2))
     try:
         until(lambda: 1 in second.running and other.lock(f"shard:{name}/0").describe().waiting, "the handover")
-        never(0 in second.running, "two owners")
+        assert 0 not in second.running, "two owners"
         assert slow.held() and not closed.done()
     finally:
         may_return.set()

@@ -9,7 +9,6 @@ from itertools import pairwise
 from coord._platform.clock import clock
 from dashboard.ledger import Ledger, Range
 from monitoring.prometheus import Prometheus
-from support.safety import never
 from support.waiting import MAX_WAIT
 
 _COUNTERS = "coord_.*_(total|count|sum|bucket)"
@@ -85,7 +84,7 @@ class Samples:
             for earlier, later in pairwise(one["values"])
             if float(later[1]) < float(earlier[1])
         ]
-        never(decreases, "Counters decreased:\n" + "\n".join(decreases))
+        assert not decreases, "Counters decreased:\n" + "\n".join(decreases)
         return sum(len(one["values"]) for one in found)
 
 

@@ -12,7 +12,6 @@ from coord._platform.clock import clock
 from elastic import pod_history, pod_main
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
-from support.safety import never
 
 Results = dict[str, float]
 
@@ -108,7 +107,7 @@ def start_beside_unreachable_group(fleet: LoopbackFleet, seconds: float) -> Resu
         fleet.wait(lambda pod=pod: any(each.ip in fleet.why_not_ready(pod) for each in old), "a silent address's name")
     end = clock() + seconds
     while clock() < end:
-        never([pod for pod in new if not fleet.why_not_ready(pod)], "a new pod is ready without the existing group")
+        assert not [pod for pod in new if not fleet.why_not_ready(pod)], "a new pod is ready without the existing group"
         fleet.run_for(1)
     for pod in new:
         fleet.wait(lambda pod=pod: any(each.ip in fleet.log(pod) for each in old), "a silent address in the log")
@@ -176,7 +175,7 @@ def wait_without_majority(fleet: LoopbackFleet, seconds: float) -> Results:
         fleet.start()
     fleet.run_for(seconds)
     history = fleet.history()
-    never([write for write in history.writes if write.started > killed], "a write without a majority")
+    assert not [write for write in history.writes if write.started > killed], "a write without a majority"
     pod_history.check_one_group(history.groups)
     assert all(map(fleet.why_not_ready, fleet.running)), "a pod is ready without a majority"
     return {"holds": pod_history.check_holds(history.holds), "waited (s)": seconds}

@@ -24,7 +24,6 @@ from coord._features.jobs.records import NEWEST
 from coord._platform.clock import clock
 from support.etcd_servers import Etcd, Server, program, soon
 from support.node_group import QUICK, STEADY
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 LAYOUT = Layout("coord")
@@ -69,7 +68,7 @@ def test_a_write_whose_answer_is_lost_happens_once(etcd):
 
     relay.filter = lose
     revision = config.put("k", 1)
-    never(config.entry("k").version != 1, "a write was doubled")
+    assert config.entry("k").version == 1, "a write was doubled"
     assert lost and config.entry("k").revision == revision
 
 
@@ -82,7 +81,7 @@ def test_a_write_that_arrives_late_does_nothing(etcd, monkeypatch):
     client.config["k"] = 1
     client.config["k"] = 2
     etcd.call("kv/txn", **held_back[0])
-    never(client.config["k"] != 2, "an old write has overtaken a newer one")
+    assert client.config["k"] == 2, "an old write has overtaken a newer one"
 
 
 def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
@@ -96,7 +95,7 @@ def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
     with pytest.raises(coord.OutcomeUnknown):
         client.config["k"] = 1
     client.config["later"] = 1
-    never(client.config.entry("k").version != 1, "a write was doubled")
+    assert client.config.entry("k").version == 1, "a write was doubled"
 
 
 def test_a_retried_empty_write_is_not_answered_from_stale_local_state(etcd, monkeypatch):
@@ -129,7 +128,7 @@ def test_a_write_that_raised_unavailable_never_takes_effect(etcd):
         config.put_async("k", 1, timeout=0.3).result(MAX_WAIT)
     etcd.servers[0].start()
     config["later"] = 1
-    never("k" in config, "a write has happened that was said to have had no effect")
+    assert "k" not in config, "a write has happened that was said to have had no effect"
 
 
 # -- locks
@@ -145,7 +144,7 @@ def test_the_loss_of_a_lock_is_reported(etcd, reason):
     else:
         etcd.call("kv/deleterange", **kv.under(LAYOUT.lock("lock") + b"taken/exclusive/"))
     other = etcd.connect().lock("lock")
-    never(other.acquire(blocking=False), "granted within the lock-delay")
+    assert not other.acquire(blocking=False), "granted within the lock-delay"
     assert told.get(timeout=MAX_WAIT) == reason and not hold.held()
     assert "a holder was lost" in other.describe().why
     assert client.lock("lock", reclaim=True).acquire(blocking=False)
@@ -157,7 +156,7 @@ def test_a_partitioned_holder_stops_before_the_lock_delay_starts(etcd):
     token, ends_at = hold.token, clock() + hold.remaining()
     relay.cut()
     following = take(other)
-    never(hold.held() or following.token <= token or clock() < ends_at + 2, "the lock has passed on too soon")
+    assert not hold.held() and following.token > token and (clock() >= ends_at + 2), "the lock has passed on too soon"
     relay.heal()
     assert hold.lost.wait(MAX_WAIT)
 
@@ -235,7 +234,7 @@ def test_a_short_ttl_passes_a_lock_on_before_the_session_of_its_lost_holder_ends
     hold = take(client, ttl=2, lock_delay=1)
     relay.cut()
     take(other)
-    never(hold.held(), "two holders")
+    assert not hold.held(), "two holders"
     assert pairs(etcd, LAYOUT.session(client.session.id))
 
 
@@ -243,7 +242,7 @@ def test_a_ttl_longer_than_the_session_ends_too(etcd):
     started = clock()
     hold = take(etcd.connect(options=QUICK), ttl=3, fenced=True)
     take(etcd.connect())
-    never(hold.held() or clock() - started < QUICK.session_ttl, "the lock has passed on too soon")
+    assert not hold.held() and clock() - started >= QUICK.session_ttl, "the lock has passed on too soon"
 
 
 def test_a_stop_frees_locks_without_a_delay(etcd):
@@ -341,7 +340,7 @@ def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
     def contend(client):
         while not stop.wait(0.02):
             with suppress(coord.LockLost, coord.NotHeld), client.lock("lock", fenced=True, timeout=MAX_WAIT) as hold:
-                never(any(other.held() for other in holds[-3:]), "two holders")
+                assert not any(other.held() for other in holds[-3:]), "two holders"
                 holds.append(hold)
                 tokens.append(hold.token)
                 written.append(client.config.put("n", client.config.get("n", 0) + 1))
@@ -373,10 +372,10 @@ def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
         for one in running:
             one.result()
         entry = clients[0].config.entry("n")
-        never(tokens != sorted(set(tokens)), "tokens do not rise")
-        never(not entry.value == entry.version == len(written), "a write was lost or doubled")
+        assert tokens == sorted(set(tokens)), "tokens do not rise"
+        assert entry.value == entry.version == len(written), "a write was lost or doubled"
         for watch in watches:
-            never([next(watch).revision for _ in written] != written, "a watch has a gap")
+            assert [next(watch).revision for _ in written] == written, "a watch has a gap"
         assert all(hold.held() for hold in kept)
 
 
@@ -420,7 +419,7 @@ def test_tokens_rise_across_a_restored_backup(etcd, cluster):
     server.start()
     with pytest.raises(coord.IdentityError, match="restored"):
         old.wait(MAX_WAIT)
-    never(hold.held() or take(etcd.connect(options=STEADY)).token <= token, "an old token is still the newest")
+    assert not hold.held() and take(etcd.connect(options=STEADY)).token > token, "an old token is still the newest"
 
 
 def test_a_raised_epoch_holds_for_running_clients_and_never_falls(etcd):

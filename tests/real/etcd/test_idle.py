@@ -16,7 +16,6 @@ from frameworks.test_greenlets import available
 from support.etcd_servers import soon
 from support.node_group import QUICK
 from support.pages import output
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 #: Renews an idle session every 0.2 s. etcd rounds the lease up, which leaves room for a busy machine.
@@ -113,7 +112,7 @@ def test_a_session_becomes_idle_when_another_client_deletes_its_ephemeral_key(co
     client.config.put("k", 1, ephemeral=True)
     paths = record_requests(client, monkeypatch)
     until(lambda: paths.count("lease/timetolive") >= 2 or is_idle(client))
-    never(is_idle(client) and "k" in other.config, "a session with an ephemeral key is idle")
+    assert not is_idle(client) or "k" not in other.config, "a session with an ephemeral key is idle"
     other.config.pop("k", None)
     until(lambda: is_idle(client))
 

@@ -13,7 +13,6 @@ from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.layout import Layout, to_json
 from coord._backends.etcd.lock_state import WAITING, LockClaim
 from support.etcd_servers import soon
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 LENGTH = 40
@@ -89,7 +88,7 @@ def test_a_higher_priority_in_the_middle_of_the_queue_goes_first(queue, monkeypa
     hold.release()
     watches = client._caller.view.engine._waiters._watches
     until(lambda: waiting.done() or urgent[0] in watches, "a watch of the urgent waiter")
-    never(waiting.done(), "granted ahead of a higher priority")
+    assert not waiting.done(), "granted ahead of a higher priority"
     queue.delete(urgent)
     assert waiting.result(MAX_WAIT).held()
 

@@ -12,7 +12,6 @@ from coord._backends.etcd import feed, feeds, kv
 from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.layout import Layout
 from support.etcd_servers import Etcd, program
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 
@@ -74,7 +73,7 @@ def test_progress_skips_no_event_of_a_watch_that_is_behind(notifying_etcd, group
     config = notifying_etcd.connect(group=group).config
     revisions = [config.put("k", number) for number in range(20)]
     watch = config.watch(from_revision=revisions[0], conflate=False, timeout=MAX_WAIT)
-    never([next(watch).revision for _ in revisions] != revisions, "a watch has a gap")
+    assert [next(watch).revision for _ in revisions] == revisions, "a watch has a gap"
 
 
 def test_a_silent_watch_keeps_its_connection_while_its_keys_are_unchanged(connect, monkeypatch):

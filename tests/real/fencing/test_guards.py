@@ -28,7 +28,6 @@ import coord
 from coord._features.fencing.guard import TOKEN_MAX, FenceGuard
 from coord.errors import StaleToken
 from support.pages import blocks, read
-from support.safety import never
 from support.waiting import MAX_WAIT
 
 DOCS = read("fencing")
@@ -886,10 +885,10 @@ def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str
         observe()
         journal = [row[0] for row in connection.execute("SELECT token FROM journal WHERE resource = 'r' ORDER BY id")]
         twice = connection.execute("SELECT token, count(*) FROM journal WHERE resource = 'v' GROUP BY token").fetchall()
-    never(journal != sorted(journal), "an older token wrote after a newer one")
+    assert journal == sorted(journal), "an older token wrote after a newer one"
     said = [line.split() for output in outputs for line in output]
     written = sorted(int(token) for sign, token in said if sign == "+")
-    never(written != journal, "a write was lost, or never told")
+    assert written == journal, "a write was lost, or never told"
     assert all(output[-1] == "- 1" for output in outputs), "the last token was stale for sure"
     assert FenceGuard.sqlite(path).newest("r") == journal[-1]
     assert len(twice) >= 5 and twice == [(token, 2) for token in range(1, len(twice) + 1)], (

@@ -18,7 +18,6 @@ import pytest
 import coord
 from coord._features.jobs.once import records
 from support.fork_server import ForkedProcess
-from support.safety import never
 from support.waiting import until
 
 KILLS = int(os.environ.get("COORD_JOB_KILLS", "12"))
@@ -89,5 +88,5 @@ def test_each_period_is_completed_once_although_its_worker_is_killed(directory: 
                 seen = states.setdefault(event.key, [])
                 seen += [recorded] if recorded not in seen else []
         done = [[state for state, _ in seen].count("done") for seen in states.values()]
-        never(max(done) > 1, "a period was recorded as done twice")
+        assert max(done) <= 1, "a period was recorded as done twice"
     assert done == [1] * KILLS

@@ -37,7 +37,6 @@ from coord._consensus.wire.peer_messages import Keepalive, Keepalives
 from coord._consensus.wire.version import NEWEST
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 Maker = Callable[..., RawClient]
@@ -80,7 +79,7 @@ def test_commands_are_done_in_order_and_answered(three: Group, make_client: Make
     assert all(client.replies[number][0] == replies.OK for number in sequences)
     revisions = [client.replies[number][1] for number in sequences]
     assert revisions == sorted(revisions), "not in order"
-    never(set(client.reply_counts.values()) != {1}, "answered twice")
+    assert set(client.reply_counts.values()) == {1}, "answered twice"
     answer = client.query(member, "get", "k", min_index=revisions[-1])
     assert answer.value[:4] == ("k", bytes([99]), revisions[-1], revisions[0])
 
@@ -97,7 +96,7 @@ def test_duplicates_are_applied_once_and_entries_after_a_gap_are_refused(three: 
     client.until(lambda: not client.unanswered, "all answers")
     client.until(lambda: client.all(Taken).count(Taken(77, 3, True)) >= 2, "both duplicates are acknowledged")
     client.poll_for(0.2)
-    never([client.reply_counts[number] for number in (first, second, third)] != [1, 1, 1], "an entry was taken twice")
+    assert [client.reply_counts[number] for number in (first, second, third)] == [1, 1, 1], "an entry was taken twice"
 
 
 def test_a_write_is_not_repeated_if_its_member_dies_before_replying(three: Group, make_client: Maker) -> None:

@@ -24,7 +24,6 @@ from coord._consensus.wire.client_messages import (
 )
 from support.node_group import Group
 from support.raw_client import RawClient
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 Maker = Callable[..., RawClient]
@@ -234,7 +233,7 @@ def test_lost_updates_are_resent(three: Group, client: RawClient, member: str) -
     watcher.catch_up(three, member)
     assert [change for change in written if change in watcher.changes] == watcher.changes
     told = [revision for _, revision in watcher.changes]
-    never(told != sorted(set(told)), "something was taken twice, or out of order")
+    assert told == sorted(set(told)), "something was taken twice, or out of order"
     assert len(told) + watcher.resets >= 40
 
 

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 from coord._platform.clock import clock
 from opening.harness import HostProcess, ManyProcesses
-from support.safety import never
 from support.waiting import until
 
 #: The key that all processes increment.
@@ -143,16 +142,15 @@ class Campaign:
         there, _ = survivors[0].call("entry", key=TOTAL, linearizable=True)
         reported = self._acknowledged.total()
         # Each killed process may have had one write in flight or not yet reported.
-        never(
-            not reported <= there <= reported + self._kills,
-            f"{reported} were acknowledged, {self._kills} killed, {there} there",
+        assert reported <= there <= reported + self._kills, (
+            f"{reported} were acknowledged, {self._kills} killed, {there} there"
         )
         for process in survivors:
             own = f"own/{process.name}"
             found = process.call("entry", key=own, linearizable=True)
             value = 0 if found is None else found[0]
             reported = self._acknowledged.count[process.name, own]
-            never(value != reported, f"{own} is {value}, and {reported} times its one writer was told that it added 1")
+            assert value == reported, f"{own} is {value}, and {reported} times its one writer was told that it added 1"
 
     def _add(self, count: int) -> None:
         for process in self.host.launch(count):

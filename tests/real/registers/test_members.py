@@ -15,7 +15,6 @@ from cli.harness import error_line, output, parsed
 from coord._consensus.paxos.operations import INCREMENT, SET
 from coord._member.clients import register_calls
 from support.ports import free_addresses
-from support.safety import never
 from support.waiting import until
 
 OPTIONS = coord.Options(default_timeout=60.0)
@@ -49,8 +48,8 @@ def test_registers_survive_the_replacement_of_all_initial_members(tmp_path):
                 nodes["d"].cluster.remove(name)
         finally:
             over.set()
-        never(counting.result() != list(range(1, nodes["d"].register("~").get() + 1)), "an increment was lost")
-        never([nodes["d"].register(name).get() for name in names] != names, "a register was lost")
+        assert counting.result() == list(range(1, nodes["d"].register("~").get() + 1)), "an increment was lost"
+        assert [nodes["d"].register(name).get() for name in names] == names, "a register was lost"
         assert nodes["d"].registers() == [*names, "~"]
 
 

@@ -12,7 +12,6 @@ import coord
 from coord._consensus.paxos import commit_protocol
 from registers.harness import group_in
 from support.checkout import ROOT
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
 
@@ -31,11 +30,11 @@ def test_each_increment_happens_once_while_members_fail(tmp_path, rounds):
             step()
         group["a"].call("enough"), group["b"].call("enough")
         sums = sorted(total for future in counting for total in future.result(MAX_WAIT))
-        never(sums != list(range(1, len(sums) + 1)), "an increment was lost or doubled")
+        assert sums == list(range(1, len(sums) + 1)), "an increment was lost or doubled"
         for member in group.alive:
             member.kill()
         group.start("b", "c")
-        never(group["c"].call("register", name="count", method="get") != len(sums), "increments are gone")
+        assert group["c"].call("register", name="count", method="get") == len(sums), "increments are gone"
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +53,7 @@ def outcome(postgres, key):
     until(lambda: not postgres.prepared(), "all branches")
     with closing(connect("psycopg", postgres.port)) as one, closing(connect("psycopg", postgres.port, "two")) as two:
         found = {read(one, f"{key}-a"), read(two, f"{key}-b"), read(two, f"{key}-c")}
-    never(len(found) > 1, "a mixed outcome")
+    assert len(found) <= 1, "a mixed outcome"
     return found.pop()
 
 
@@ -69,7 +68,7 @@ def test_three_phases_with_cut_links(cluster, step, cut, commits):
         .ask("transact", key=f"cut{step}", cut_at=step, names=cut, timeout=50 if commits else 3)
         .exception(MAX_WAIT)
     )
-    never(outcome(postgres, f"cut{step}") != (error is None), "the caller was told the wrong outcome")
+    assert outcome(postgres, f"cut{step}") == (error is None), "the caller was told the wrong outcome"
     group["a"].call("cut", names="")
     assert (error is None) if commits else isinstance(error, coord.TransactionAborted)
 

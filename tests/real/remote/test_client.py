@@ -16,7 +16,6 @@ import coord
 from coord._platform.clock import clock
 from remote.group import ClientGroup, PartitionableClient
 from support.node_group import QUICK, await_renewal
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 NOWHERE = "tcp://127.0.0.1:9"
@@ -472,7 +471,7 @@ def test_writes_happen_once_while_the_client_changes_members(three: ClientGroup)
     assert revisions == sorted(set(revisions)), "not in the order in which they were asked for"
     assert client.config.get("n", linearizable=True) == rounds
     versions = {client.config.entry(f"k{number}").version for number in range(rounds)}
-    never(versions != {1}, "something was written twice")
+    assert versions == {1}, "something was written twice"
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)

@@ -18,7 +18,6 @@ import coord
 from processes.harness import Group, MemberProcess
 from remote.group import PartitionableClient
 from support.node_group import await_renewal
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 
 #: COORD_SECONDS=120 takes members away for two minutes.
@@ -133,9 +132,8 @@ def test_clients_stay_correct_while_members_are_killed_and_paused(
     assert not history.problems, history.problems
     assert history.tokens == sorted(set(history.tokens)), "tokens do not rise"
     value = clients[0].config.get("n", linearizable=True, timeout=MAX_WAIT)
-    never(
-        not history.added <= value <= history.added + history.unknown,
-        f"{value} after {history.added} additions and {history.unknown} that may have happened",
+    assert history.added <= value <= history.added + history.unknown, (
+        f"{value} after {history.added} additions and {history.unknown} that may have happened"
     )
     until(lambda: seen[-1:] == [value], "the watch to have seen the last change")
     assert seen == sorted(set(seen)), "the watch went back"

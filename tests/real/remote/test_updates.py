@@ -12,7 +12,6 @@ import pytest
 import coord
 from remote.group import ClientGroup
 from support.node_group import QUICK
-from support.safety import never
 from support.waiting import until
 
 #: The lock at which updates of "count" queue.
@@ -41,7 +40,7 @@ def test_a_slow_updater_does_not_starve(three: ClientGroup) -> None:
         over.set()
         for thread in threads:
             thread.join()
-    never(clients[0].config.get("count", linearizable=True) != sum(done), "an update was lost")
+    assert clients[0].config.get("count", linearizable=True) == sum(done), "an update was lost"
 
 
 def test_a_partitioned_holder_of_the_update_lock_delays_others_only_briefly(

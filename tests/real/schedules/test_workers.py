@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from schedules.fleet import Fleet
-from support.safety import never
 
 #: A busy machine neither ends a session nor fails a call. Either could cause a legitimate second run.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
@@ -37,9 +36,9 @@ def test_workers_share_the_runs_without_duplicates_or_overlaps(kind, machines):
         fleet.wait(lambda: len({end.pid for end in fleet.events("end")} - masters) >= 2, "runs in two workers")
         log = fleet.log()
         fleet.stop()
-        never(fleet.duplicates(), f"due times ran twice: {fleet.events('start')}")
-        never(fleet.overlaps(), f"runs overlapped: {fleet.events('start', 'end')}")
-        never([start for start in fleet.events("start") if start.time < start.due], "a run started early")
+        assert not fleet.duplicates(), f"due times ran twice: {fleet.events('start')}"
+        assert not fleet.overlaps(), f"runs overlapped: {fleet.events('start', 'end')}"
+        assert not [start for start in fleet.events("start") if start.time < start.due], "a run started early"
         assert "Traceback" not in log
 
 
@@ -56,4 +55,4 @@ def test_a_killed_run_is_not_repeated_with_one_attempt():
     with Fleet("processes", [2], options=STEADY, schedule={"attempts": 1}, overdue=True) as fleet:
         fleet.start_and_kill_first_run()
         fleet.wait(lambda: fleet.duplicates() or "was abandoned" in fleet.log(), "the other worker to give up")
-        never(fleet.duplicates(), f"the run was repeated: {fleet.events('start')}")
+        assert not fleet.duplicates(), f"the run was repeated: {fleet.events('start')}"

@@ -17,7 +17,6 @@ from typing import NamedTuple
 import coord
 from coord._consensus.security.keys import generate
 from processes.harness import Group, MemberProcess
-from support.safety import never
 from support.waiting import MAX_WAIT, until
 from transactions.databases import DRIVERS, connect, make_sqlite, read
 from transactions.deployment import Deployment
@@ -120,7 +119,7 @@ class Harness(ExitStack):
     def check(self, stop, fault):
         """Run one cell, fail if it violates a guarantee, and return the outcome."""
         result = self.run(stop, fault)
-        never(result.violation, f"{stop}, {fault}: {result.violation}")
+        assert not result.violation, f"{stop}, {fault}: {result.violation}"
         return result.outcome
 
     def run(self, stop, fault):

@@ -26,7 +26,6 @@ from campaigns.faults.network import Namespaces
 from coord._consensus.storage.directory import LOCK
 from coord._platform.clock import clock
 from support.checkout import search_path
-from support.safety import never
 from support.waiting import MAX_WAIT
 
 #: The member runs in the master (as with `gunicorn --preload`), in a worker, and in a worker's helper process.
@@ -129,7 +128,7 @@ class Deployment:
 
         self._wait(lambda _: [] if holder() else [f"no process runs the member of {host}"])
         pid = holder()
-        never(self._members.setdefault(host, pid) != pid, f"the member of {host} moved without a kill. See {host}.log.")
+        assert self._members.setdefault(host, pid) == pid, f"the member of {host} moved without a kill. See {host}.log."
         return pid
 
     def leader(self) -> str:
@@ -178,9 +177,9 @@ class Deployment:
     def _statuses(self) -> Statuses:
         """Read the status of each slot, which is empty until a live worker has written one."""
         for host, master in self._masters.items():
-            never(master.poll() is not None, f"the master of {host} exited by itself. See {host}.log.")
+            assert master.poll() is None, f"the master of {host} exited by itself. See {host}.log."
         crashed = set(map(int, (self.directory / service.EXITS).read_text().split())) - self._killed
-        never(crashed, f"the workers {sorted(crashed)} exited by themselves. See the logs.")
+        assert not crashed, f"the workers {sorted(crashed)} exited by themselves. See the logs."
         statuses: Statuses = {slot: {} for slot in SLOTS}
         for slot in SLOTS:
             with contextlib.suppress(FileNotFoundError):

@@ -11,7 +11,6 @@ import coord
 from campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
 from campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
 from campaigns.faults.scenarios import scenario
-from support.safety import never
 
 #: The log is written often, in small files, by a thread of its own.
 THREAD: dict[str, Any] = {**SMALL, "fsync": "thread"}
@@ -279,7 +278,7 @@ def rot(harness: Harness) -> None:
         # By `start` itself, in a group as in a group of one.
         why = refused_start(harness[follower], coord.StorageError)
         assert "damaged" in why, why
-        never(log.read_bytes() != before, "a damaged log was changed")
+        assert log.read_bytes() == before, "a damaged log was changed"
         harness.progress(harness.others(follower))
         flip_byte(log, place)
     # Restored, it is what it was.

@@ -17,7 +17,7 @@ from campaigns.faults.record import Recorded, read_records
 from campaigns.parent import call_all
 from coord._platform.clock import clock
 from processes.harness import Group, MemberGone, MemberProcess
-from support.safety import check_states, never
+from support.safety import check_states
 from support.waiting import MAX_WAIT
 
 #: Quick elections; what a busy machine makes of them are more elections, never wrong answers.
@@ -210,7 +210,9 @@ class Harness(Group):
 
     def check_syncs(self, name: str) -> None:
         """What the system has dropped after a failed sync, another sync would not bring back."""
-        never(self[name].call("disk_measurements")["syncs_after_failure"], f"{name} synced again after a failed sync")
+        assert not self[name].call("disk_measurements")["syncs_after_failure"], (
+            f"{name} synced again after a failed sync"
+        )
 
 
 @dataclass(slots=True)

@@ -9,7 +9,6 @@ import pytest
 import coord
 from campaigns.faults.harness import QUICK, FaultMember, Harness, refused_start
 from campaigns.faults.scenarios import scenario
-from support.safety import never
 
 #: Several election timeouts of QUICK.
 ALONE_SECONDS = 1.5
@@ -39,7 +38,7 @@ def wiped(harness: Harness) -> None:
         _never_votes(harness, name)
         with pytest.raises(coord.IdentityError, match="refused by its group"):
             harness[name].call("put", key="k/wiped", value="by the wiped one", timeout=1.0)
-        never(harness[name].call("status")["applied_index"], f"{name} lost its data, and took part")
+        assert not harness[name].call("status")["applied_index"], f"{name} lost its data, and took part"
 
 
 @scenario("data directories of all but one wiped: nothing is written, nothing is lost")
@@ -77,7 +76,7 @@ def wrong_group(harness: Harness) -> None:
         member.start()
         _never_votes(harness, name)
         status = member.call("status")
-        never(status["leader"] or status["applied_index"], f"{name} took part: {status}")
+        assert not status["leader"] and (not status["applied_index"]), f"{name} took part: {status}"
         dropped = harness[harness.others(name)[0]].call("measurements")["dropped"]
         assert dropped["cluster"] > 0, f"frames of another group were not counted: {dropped}"
         member.kill()

@@ -8,7 +8,6 @@ import random
 from campaigns.faults.disk import cut_power
 from campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
 from campaigns.faults.scenarios import scenario
-from support.safety import never
 from support.waiting import MAX_WAIT
 
 #: Twice the longest election timeout of QUICK.
@@ -86,7 +85,7 @@ def kill_a_majority(harness: Harness) -> None:
         harness.kill(*harness.others(left))
         harness.hold_alone(left, 2.0)
         harness[left].call("local", key="k/0/0")
-        never(harness[left].call("status")["role"] == "leader", f"{left} leads, alone")
+        assert harness[left].call("status")["role"] != "leader", f"{left} leads, alone"
     harness.again(*harness.others(left))
 
 

@@ -21,7 +21,6 @@ from campaigns.membership import service
 from campaigns.membership.campaign import OPTIONS, Campaign, finish
 from campaigns.membership.harness import CALM, CampaignMember, MembershipHarness, error_of, named
 from processes.harness import MemberGone
-from support.safety import never
 from support.waiting import MAX_WAIT
 
 HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
@@ -162,7 +161,7 @@ def _change_behind_another(misuse: Misuse) -> None:
         add("x", SHORT_TIMEOUT / 3)
         said = add("y", SHORT_TIMEOUT)
         pending = sorted({"x", "y"} & harness[leader].call("members").keys())
-        never(len(pending) > 1, "the leader started a change while another one had not committed")
+        assert len(pending) <= 1, "the leader started a change while another one had not committed"
         for follower in followers:
             harness.resume(follower)
         harness.leads()

@@ -17,7 +17,6 @@ from coord._consensus.wire.shard_layout import worker_prefix
 from coord._platform.clock import clock
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
-from support.safety import never
 
 #: The master is `campaigns.shards.master` or gunicorn. With "preload", it opens the coordinator before it forks.
 SERVERS = "fork", "fork-preload", "gunicorn", "gunicorn-preload"
@@ -114,7 +113,7 @@ class ShardedFleet(LoopbackFleet):
         self.wait_exited(self.pods)
         self.journal.read()
         journal.check(self.journal.runs)
-        never(self.journal.active, f"processes exited without stopping their work: {self.journal.active}")
+        assert not self.journal.active, f"processes exited without stopping their work: {self.journal.active}"
         for pod in self.pods:
             assert "Traceback" not in self.log(pod), self.log(pod)
 

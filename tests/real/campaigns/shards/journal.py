@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from support.safety import never
-
 
 @dataclass(eq=False)
 class Run:
@@ -77,12 +75,12 @@ def check(runs: Iterable[Run]) -> None:
     """Check that no item had two owners, that its tokens rose, and that two layouts never ran at the same time."""
     runs = list(runs)
     for earlier, later in _successions(runs):
-        never(earlier.held_until > later.started, f"two owners: {earlier} and {later}")
-        never(earlier.token >= later.token, f"the token did not rise: {earlier}, then {later}")
+        assert earlier.held_until <= later.started, f"two owners: {earlier} and {later}"
+        assert earlier.token < later.token, f"the token did not rise: {earlier}, then {later}"
     longest: dict[int, Run] = {}
     for run in sorted(runs, key=lambda run: run.started):
         for other in longest.values():
-            never(other.layout != run.layout and other.held_until > run.started, f"two layouts: {other} and {run}")
+            assert other.layout == run.layout or other.held_until <= run.started, f"two layouts: {other} and {run}"
         longest[run.layout] = max(longest.get(run.layout, run), run, key=lambda run: run.held_until)
 
 

@@ -16,7 +16,6 @@ from campaigns.shards.application import NAME
 from campaigns.shards.fleet import ShardedFleet, pid_of
 from coord._consensus.wire.shard_layout import plan_key
 from coord._platform.clock import clock
-from support.safety import never
 
 Results = dict[str, float]
 
@@ -149,7 +148,7 @@ def pause(fleet: ShardedFleet, seconds: float) -> Results:
     fleet.signal_worker(victim, signal.SIGCONT)
     fleet.wait_balanced()
     accepted = [fleet.journal.late_writes.get(key, True) for key in lost]
-    never(any(accepted), f"late writes of {lost} were not refused: {fleet.journal.late_writes}")
+    assert not any(accepted), f"late writes of {lost} were not refused: {fleet.journal.late_writes}"
     return {
         "moved after (s)": moved,
         "late writes refused": len(accepted),

@@ -23,8 +23,9 @@ from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING
 from coord._features.calls.caller import Caller
 from coord._features.election_term import Term
+from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
-from coord._features.leadership import SUSPENDED, Leadership
+from coord._features.leadership import SUSPENDED, Leadership, may_work
 from coord._features.lock import ELECTION, lock_delay
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, name_of
@@ -131,7 +132,7 @@ class Candidate:
     def leadership(self) -> Leadership | None:
         """Return the current leadership, or None if this candidate does not lead."""
         term = self.term
-        if term is None or not term.elected or term.leadership.stopping.is_set() or not term.leadership.held():
+        if term is None or not term.elected or not may_work(term.leadership):
             return None
         return term.leadership
 
@@ -590,7 +591,14 @@ class Candidate:
                 term.hook = hook = self.elected_hooks[term.called]
                 term.called += 1
             self._watch_hook(term)
-            succeeded, term.hook = self._call_hook(hook, term.leadership), None
+            try:
+                with working_under(term.leadership):
+                    succeeded = self._call_hook(hook, term.leadership)
+            except NotStarted:
+                term.called -= 1
+                continue
+            finally:
+                term.hook = None
             if not succeeded:
                 term.failed = True
                 self._attached_loop.post(partial(self._run_locked, self._end_term, term, FAILED))
@@ -622,7 +630,7 @@ class Candidate:
         """Call `hook`. Return False if it raised an exception."""
         try:
             check_ignored(hook(*arguments), "an election hook")
-        except KeyboardInterrupt:
+        except (KeyboardInterrupt, NotStarted):
             raise
         except BaseException:
             self._handle.failures += 1

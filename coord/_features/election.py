@@ -25,10 +25,12 @@ from coord._features.candidate import (
 )
 from coord._features.checks import check_name, check_number, check_ttl, timeout_seconds
 from coord._features.election_term import Term
+from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, Observation, encode, read
 from coord._features.lock import ELECTION, check_delay, gate_notice
 from coord._platform.callbacks import check_result, check_sync
+from coord._platform.interrupts import interrupt_in
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope
 from coord._platform.threads import copy_error
@@ -214,7 +216,7 @@ class Election:
 
         timeout: how many seconds to wait before raising LockTimeout. -1 waits forever, and None uses `default_timeout`.
 
-        Raises LeadershipLost on exit if leadership was lost, unless the block raised its own exception.
+        Raises LeadershipLost on entry or exit if leadership was lost, unless the block raised its own exception.
         """
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
         # With `timeout=0`, the call waits for one response within the default timeout.
@@ -228,6 +230,7 @@ class Election:
                 raise self._not_elected(seconds)
             lost: CoordError | None = None
             try:
+                term.leadership.check()  # this process may have been paused since it was elected
                 yield term.leadership
             except Exception:
                 self._finish_body(loop, term)
@@ -360,9 +363,11 @@ class Election:
         """Call `fn` as the leader. Return whether to campaign again, and the result of `fn`."""
         try:
             try:
-                result = check_result(fn(term.leadership, *args, **kwargs), "Election.run")
+                with working_under(term.leadership):
+                    term.leadership.check()  # this process may have been paused since it was elected
+                    result = check_result(fn(term.leadership, *args, **kwargs), "Election.run")
             except Exception as error:
-                if not isinstance(error, LeadershipLost) and not self._ended_meanwhile(term):
+                if interrupt_in(error) or not (isinstance(error, LeadershipLost) or self._ended_meanwhile(term)):
                     self._finish_body(loop, term)
                     raise
                 _log.warning("%s: the leader's function for election %r stopped with %r", loop.name, self.name, error)
@@ -457,7 +462,8 @@ def leader_only(
             decorated.prepare(arguments, keywords)
             leadership = find()
             if leadership is not None:
-                return decorated.call(arguments, keywords, leadership=leadership)
+                with working_under(leadership):
+                    return decorated.call(arguments, keywords, leadership=leadership)
             if caller.loop is not None:
                 caller.running_loop().check()
             if otherwise == "raise":

@@ -22,6 +22,10 @@ from coord._platform.threads import Waiter
 _CHECK_SECONDS = 1.0
 
 
+class NotStarted(Exception):
+    """An async hook was not started, because its term ended or its lease ran out while it waited for the event loop."""
+
+
 @dataclass(slots=True, eq=False)
 class _Work:
     #: None after the function has ended. Tasks and threads that it started may keep a copy of its context.
@@ -44,8 +48,8 @@ def working_under(hold: Hold, *, is_job: bool = False) -> Iterator[None]:
     is_cancelled = False
     try:
         yield
-    except BaseException as error:
-        is_cancelled = not isinstance(error, Exception) and hold.lost.is_set()
+    except BaseException:
+        is_cancelled = hold.lost.is_set()
         raise
     finally:
         # Not `reset`, which fails if the garbage collector ends a coroutine in another context.
@@ -87,10 +91,12 @@ def _run_checked(holds: list[Hold], steps: Steps) -> Steps:
 
 
 def _wait(holds: list[Hold], waiter: Waiter, deadline: float) -> bool:
-    while not waiter.wait(min(deadline - clock(), _CHECK_SECONDS)):
+    wait = waiter.wait
+    while not wait(min(deadline - clock(), _CHECK_SECONDS)):
         _check(holds)
         if clock() >= deadline:
             return False
+        wait = waiter.wait_idle
     return True
 
 

@@ -150,6 +150,11 @@ class Leadership(Hold):
         return super()._explain_end()
 
 
+def may_work(leadership: Leadership) -> bool:
+    """Return whether new work may start in this term."""
+    return not leadership.stopping.is_set() and leadership.held()
+
+
 # ---------------------------------------------------------------------------------------------------------------------
 # Observing the leader.
 
@@ -251,7 +256,8 @@ class Observation:
         find = weakref.ref(self) if self._callback is None else lambda: self
         feed = _LeaderFeed(view, self._lock, find)
         self._loop, self._feed = loop, feed
-        weakref.finalize(self, _end_feed, loop, feed).atexit = False
+        if self._callback is None:  # otherwise the finalizer would keep this observation alive through the feed
+            weakref.finalize(self, _end_feed, loop, feed).atexit = False
         loop.post(feed.begin)
 
     def _carry_over(self, forked: bool) -> None:

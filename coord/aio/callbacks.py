@@ -151,11 +151,16 @@ class QueuedCallback:
 
 
 def block_on(
-    result: Any, loop: asyncio.AbstractEventLoop | None, what: str, cancel: threading.Event | None = None
+    result: Any,
+    loop: asyncio.AbstractEventLoop | None,
+    what: str,
+    cancel: threading.Event | None = None,
+    check: Callable[[], None] = lambda: None,
 ) -> Any:
     """Await `result` on `loop` and block the current thread until it completes. A non-awaitable is returned unchanged.
 
     cancel: an event that cancels the awaitable when it is set.
+    check: called on the event loop just before the awaitable starts. It raises an exception to prevent the start.
 
     Raises ClosedError if there is no event loop, or if the event loop closes.
     """
@@ -165,6 +170,8 @@ def block_on(
 
     async def run() -> Any:
         _hook.set((weakref.ref(this_task()), inbox))
+        if not asyncio.isfuture(result):  # a task starts regardless, so the cancellation must reach it
+            check()
         return await result
 
     def start(loop: asyncio.AbstractEventLoop) -> None:
@@ -185,13 +192,13 @@ def block_on(
                 except queue.Empty:
                     continue
                 if isinstance(item, asyncio.Task):
-                    _discard(result)
+                    discard(result)
                     try:
                         return item.result()
                     finally:
                         del item  # the traceback of the task's exception refers to this frame
                 item()
-    _discard(result)
+    discard(result)
     raise ClosedError(
         f"The async function passed to {what} could not complete, because the coordinator has no event loop. "
         "Start and stop the coordinator with `async with`."
@@ -207,7 +214,7 @@ def hook_thread() -> Callable[[Callable[[], None]], None] | None:
     return None if hook is None or (task := hook[0]()) is None or task.done() else hook[1].put
 
 
-def _discard(awaitable: object) -> None:
+def discard(awaitable: object) -> None:
     """Close an unused coroutine, to avoid the "never awaited" warning."""
     if isinstance(awaitable, Coroutine) and not getattr(awaitable, "cr_await", None):
         awaitable.close()

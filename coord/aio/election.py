@@ -17,8 +17,9 @@ from typing import Any, TypeVar
 from coord._features import election as elections
 from coord._features import leadership as leaderships
 from coord._features.callables import Decorated
+from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import why_not_held
-from coord._features.leadership import Leader, Leadership
+from coord._features.leadership import Leader, Leadership, may_work
 from coord._platform.callbacks import check_callable, check_result, name_of
 from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
 from coord._platform.threads import Cancellation, waiting_for_task
@@ -114,8 +115,9 @@ class Election:
             lead = self.lead()
             try:
                 async with lead as leadership:
-                    result: Any = fn(leadership, *arguments, **keywords)
-                    value: T = check_result(await result if isawaitable(result) else result, "Election.run")
+                    with working_under(leadership):
+                        result: Any = fn(leadership, *arguments, **keywords)
+                        value: T = check_result(await result if isawaitable(result) else result, "Election.run")
                     return value
             except LockTimeout:
                 if lead._was_elected:
@@ -201,6 +203,9 @@ class Lead:
         if isinstance(leadership, Exception):
             raise leadership
         self._interruption, self._was_elected = Interruption(leadership.stopping), True
+        if not may_work(leadership):
+            await self.__aexit__(None, None, None)
+            raise LeadershipLost(f"The term in election {self._election.name!r} ended before its work could start.")
         return leadership
 
     async def __aexit__(
@@ -239,8 +244,12 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
     bridge.callbacks.bind()
 
     def hook(leadership: Leadership) -> object:
+        def check() -> None:
+            if not may_work(leadership):
+                raise NotStarted
+
         try:
-            return block_on(fn(leadership), bridge.callbacks.event_loop, what, leadership.stopping)
+            return block_on(fn(leadership), bridge.callbacks.event_loop, what, leadership.stopping, check)
         except asyncio.CancelledError:
             if leadership.stopping.is_set():
                 return None
@@ -266,7 +275,7 @@ def leader_only(
         async def call(*arguments: Any, **keywords: Any) -> Any:
             function.prepare(arguments, keywords)
             leadership: Leadership | None = await bridge.query(find)
-            if leadership is None:
+            if leadership is None or not may_work(leadership):  # the event loop may have been blocked since `find`
                 if otherwise == "raise":
                     raise NotHeld(
                         f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."
@@ -274,7 +283,8 @@ def leader_only(
                 return None
             interruption = Interruption(leadership.lost)
             try:
-                result = await function.call_async(arguments, keywords, leadership=leadership)
+                with working_under(leadership):
+                    result = await function.call_async(arguments, keywords, leadership=leadership)
             except BaseException as error:
                 if interruption.end(error):
                     raise why_not_held(leadership) from None

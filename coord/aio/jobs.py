@@ -16,6 +16,7 @@ from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord._features.callables import Decorated, Name
+from coord._features.held_work import working_under
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
@@ -160,9 +161,11 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
     interruption = Interruption(hold.lost)
     _executing[run] = weakref.ref(this_task())
     try:
+        hold.check()  # a cancellation would take effect only at the function's first `await`
         work = call(hold=hold)
         run.coroutine = weakref.ref(work)
-        result = await work
+        with working_under(hold, is_job=True):
+            result = await work
     except BaseException as error:
         if interruption.end(error):
             hold.check()

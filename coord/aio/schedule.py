@@ -22,7 +22,7 @@ from coord._features.jobs.records import JobRun
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._platform.callbacks import check_result
 from coord.aio.bridge import Bridge
-from coord.aio.callbacks import block_on
+from coord.aio.callbacks import block_on, discard
 from coord.aio.jobs import AsyncJob, async_methods, execute
 
 if TYPE_CHECKING:
@@ -43,14 +43,16 @@ class _AsyncSchedule(Schedule):
 
     def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
         result = self.function.invoke((), {}, {"due": self.timetable.moment(due), "hold": hold})
-        if isawaitable(result):
+        if isawaitable(awaitable := result):
             exits: list[SystemExit] = []
-            run.coroutine = weakref.ref(work := _catch_exit(result, exits))
+            run.coroutine = weakref.ref(work := _catch_exit(awaitable, exits))
             try:
-                result = block_on(work, self._callbacks.event_loop, "schedule", hold.lost)
+                result = block_on(work, self._callbacks.event_loop, "schedule", hold.lost, hold.check)
             except CancelledError:
                 hold.check()
                 raise
+            finally:
+                discard(awaitable)
             if exits:
                 raise exits.pop()
         return check_result(result, "schedule")

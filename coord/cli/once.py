@@ -113,8 +113,8 @@ class _CommandRun:
         self._period, self._command, self._store, self._signals = period, command, store, signals
         self._started_at = 0.0
 
-    def start(self, token: int, sequencer: str) -> Child:
-        """Record the start of the run, and start the command. The job's lock must be held.
+    def begin(self, sequencer: str) -> None:
+        """Record the start of the run. The job's lock must be held.
 
         Raises _NothingToDo if the run should be skipped.
         """
@@ -126,7 +126,9 @@ class _CommandRun:
             raise CommandError(f"job {period.name!r} was not started: {error}", code) from error
         if outcome != RAN:
             raise _NothingToDo(_WHY_NOT[outcome])
-        self._started_at = time.monotonic()
+
+    def start(self, token: int, sequencer: str) -> Child:
+        period, self._started_at = self._period, time.monotonic()
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
         return Child(self._command, names)
 
@@ -191,7 +193,13 @@ def run(args: argparse.Namespace) -> int:
 def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
     request_hold(client, "lock", LOCK + args.name, wait=False, timeout=ANSWER_SECONDS)
     supervisor = Supervisor(
-        client, signals, job.start, grace=args.term_grace, reply_timeout=2 * ANSWER_SECONDS, ended=job.end
+        client,
+        signals,
+        job.start,
+        grace=args.term_grace,
+        reply_timeout=2 * ANSWER_SECONDS,
+        prepare=job.begin,
+        ended=job.end,
     )
     try:
         outcome = supervisor.run()

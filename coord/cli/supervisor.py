@@ -179,6 +179,7 @@ class Supervisor:
         grace: float,
         reply_timeout: float = math.inf,
         waiting: Callable[[str], None] = lambda holder: None,
+        prepare: Callable[[str], None] = lambda sequencer: None,
         holding: Callable[[int], None] = lambda token: None,
         ended: Callable[[int], None] = lambda code: None,
     ) -> None:
@@ -187,6 +188,7 @@ class Supervisor:
         grace: seconds from SIGTERM to SIGKILL, if the lease allows it.
         reply_timeout: seconds to wait for the node's response.
         waiting: called with the current holder while the node is waiting for the lock or leadership.
+        prepare: called with the sequencer before the command is started. Unlike `start`, it may block.
         holding: called with the token, once the command has been started.
         ended: called with the command's exit code, before the hold is released.
         """
@@ -196,6 +198,7 @@ class Supervisor:
         self._grace = grace
         self._reply_timeout = reply_timeout
         self._waiting = waiting
+        self._prepare = prepare
         self._holding = holding
         self._ended = ended
         self._hold = _HoldState()
@@ -211,6 +214,10 @@ class Supervisor:
         Raises CommandError or Lost if the command was not started.
         """
         try:
+            if not self._wait_for_grant():
+                return CommandResult(None)
+            self._prepare(self._hold.sequencer)
+            self._listen(clock())  # the hold may have ended in the meantime
             if not self._wait_for_grant():
                 return CommandResult(None)
             self._child = child = self._start(self._hold.token, self._hold.sequencer)

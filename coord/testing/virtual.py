@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import Context
 from typing import Any, NoReturn
 
 from coord._backends.member import MemberBackend
@@ -55,6 +56,8 @@ class VirtualWaiter(Waiter):
     def wait(self, seconds: float) -> bool:
         limit = None if seconds == float("inf") else seconds
         return self._loop.runtime.wait(lambda: self._answered, limit, "a response")
+
+    wait_idle = wait
 
 
 class VirtualFuture(LoopFuture):
@@ -107,6 +110,9 @@ class VirtualDispatcher(Dispatcher):
         self._waiting: deque[Task] = deque()
         self._busy = False
 
+    def start(self) -> bool:
+        return True
+
     def run(self, task: Task) -> None:
         self._waiting.append(task)
         if self._closed:
@@ -128,7 +134,8 @@ class VirtualDispatcher(Dispatcher):
         self._busy = True
         try:
             while self._waiting:
-                attempt(self._waiting.popleft())
+                # As on a real thread, the callback does not inherit the context of the code that is waiting.
+                Context().run(attempt, self._waiting.popleft())
         finally:
             self._busy = False
 

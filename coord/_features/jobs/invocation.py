@@ -188,7 +188,7 @@ class JobInvocation:
             self._jobs.condition.notify_all()
 
     def begin(self) -> bool:
-        """Record the start of the run. Return False if the function must not be called."""
+        """Record the start of the run. Return False if the function must not be called. Check the hold afterwards."""
         with self._begin_lock:
             self._hold.check()
             self.outcome = self._recorder.begin()
@@ -245,11 +245,9 @@ class JobInvocation:
                 self._on_own_thread(self._on_revoked)
 
         request.lost = lost
-        if self.is_cancelled:
-            self._hold.check()
 
     def _on_own_thread(self, function: Callable[[], None]) -> None:
-        thread = self._store.loop.executor("job-cancel")
+        thread = self._store.loop.executor(f"job-cancel {self._period.name}")
         thread.run(function)
         thread.run(thread.close)
 

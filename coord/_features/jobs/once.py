@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from coord._features.callables import Decorated, Name
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
+from coord._features.held_work import working_under
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
@@ -210,7 +211,11 @@ def execute(
         return job.report(run)
     try:
         run.enter(hold, threading.get_ident())
-        result = call(hold) if allowed() and run.begin() else None
+        result = None
+        if allowed() and run.begin():
+            with working_under(hold, is_job=True):
+                hold.check()  # `begin` has waited for the group
+                result = call(hold)
     except BaseException as error:
         run.finish(error)
         raise

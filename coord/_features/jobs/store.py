@@ -128,7 +128,7 @@ class CoordinatorStore:
         return self.loop.clock()
 
     def sleep(self, seconds: float) -> None:
-        self.loop.waiter().wait(seconds)
+        self.loop.waiter().wait_idle(seconds)
 
     def warn(self, text: str) -> None:
         _log.warning(text)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
+import select
 import signal
+import socket
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,8 +15,13 @@ import pytest
 
 import coord
 from cli.harness import error_line, output, parsed, run, run_forked
+from coord._features.calls.caller import caller_of
 from coord._features.config_map import Transaction
+from coord._features.jobs.operations import cancel
+from coord._features.jobs.recorder import RunRecorder
+from coord._features.jobs.store import CoordinatorStore
 from coord.cli import once as once_commands
+from coord.cli.supervisor import Supervisor
 from support.waiting import until
 
 
@@ -142,3 +149,22 @@ def test_invalid_arguments_are_rejected(node: coord.Node, workdir: Path) -> None
     )
     assert "key=''" in error_line(2, "once", "run", "report", "", *at, "--", "true")
     assert "no-such-command" in error_line(127, "once", "run", "report", "monday", *at, "--", "no-such-command")
+
+
+def test_a_run_that_is_cancelled_while_its_start_is_recorded_does_not_start(
+    node: coord.Node, workdir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin, supervise, supervisors = RunRecorder.begin, Supervisor.run, []
+
+    def begin_and_cancel(recorder: RunRecorder) -> str:
+        outcome = begin(recorder)
+        cancel(CoordinatorStore(caller_of(node)), "report", "an operator")
+        connection = supervisors[0]._client._socket
+        until(lambda: select.select([connection], [], [], 0)[0] and b"lost" in connection.recv(4096, socket.MSG_PEEK))
+        return outcome
+
+    monkeypatch.setattr(RunRecorder, "begin", begin_and_cancel)
+    monkeypatch.setattr(Supervisor, "run", lambda self: supervisors.append(self) or supervise(self))
+    done = run("once", "run", "report", "monday", "-d", str(workdir / "d"), "--", "touch", str(workdir / "ran"))
+    assert done.returncode == 1 and "was not started because its lock was lost" in done.stderr
+    assert not (workdir / "ran").exists()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from contextvars import Context
 from functools import partial
 from typing import Any
 
@@ -166,7 +167,7 @@ def test_two_runs_in_one_process_have_their_own_state(group: Group) -> None:
         if len(holds) == 1:
             group.lose_lock_now(node)
             group.run(LOST)
-            assert report.run().outcome == "ran"
+            assert Context().run(report.run).outcome == "ran"  # as on another thread
 
     with pytest.raises(coord.LockLost):
         report()

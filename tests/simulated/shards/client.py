@@ -162,6 +162,9 @@ class _Executor:
     def __init__(self, process):
         self._process, self._tasks = process, deque()
 
+    def start(self):
+        return True
+
     def run(self, task):
         self._tasks.append(task)
         if len(self._tasks) == 1:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -12,10 +13,12 @@ from coord._consensus.wire.shard_layout import Item, Layout, lock_name
 from coord._features.calls.caller import Caller
 from coord._features.candidate import RESIGNED, Candidate
 from coord._features.election_term import Term
+from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import request_of
-from coord._features.leadership import Leadership
+from coord._features.leadership import Leadership, may_work
 from coord._platform.callbacks import check_ignored
 from coord._platform.logs import Log
+from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord.errors import LeadershipLost
 
 if TYPE_CHECKING:
@@ -139,8 +142,27 @@ class ItemCandidate(WorkerCandidate):
             loop.later(_RETRY_SECONDS_MIN, partial(self._run_locked, self._start_call, term, delay))
             return
         term.tasks += 1
-        thread = loop.executor(self.name)
-        self._worker.starter.run(partial(thread.run, partial(self._work, term, partial(self._call, thread, delay))))
+        if self._worker.starter.start():
+            self._worker.starter.run(partial(self._start_thread, loop.executor(self.name), term, delay))
+        else:
+            self._work(term, self._release_unstarted)
+
+    def _start_thread(self, thread: Dispatcher, term: Term, delay: float) -> None:
+        if thread.start():
+            thread.run(partial(self._work, term, partial(self._call, thread, delay)))
+        else:
+            thread.close()
+            self._work(term, self._release_unstarted)
+
+    def _release_unstarted(self, term: Term) -> None:
+        """Release an item that got no thread, so that monitoring reports it as unowned."""
+        loop = self._attached_loop
+        _log.error(
+            "%s: cannot start a thread for an item of shard set %r. The item has no owner, and will be retried in "
+            "%g s. %s",
+            *(loop.name, self._worker.settings.name, loop.engine.options.session_ttl, THREAD_LIMIT_REMEDY),
+        )
+        self._release()
 
     def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
         """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
@@ -148,8 +170,9 @@ class ItemCandidate(WorkerCandidate):
         assert isinstance(shard, Shard)
         started = loop.clock()
         try:
-            if shard.held() and not shard.stopping.is_set():
-                check_ignored(self._worker.function(shard), "on_assigned")
+            with working_under(shard), suppress(NotStarted):
+                if may_work(shard):
+                    check_ignored(self._worker.function(shard), "on_assigned")
         except BaseException as error:
             if shard.held() or not isinstance(error, LeadershipLost):
                 loop.engine.counters.hook_failed()

@@ -466,7 +466,12 @@ class Replica(EngineBase):
             deadline = min(deadline, self.outbox.deadline(), self.reads.due())
         if deadline <= self._housekeeping_due:
             return deadline
-        if len(self.numbering) or len(self.membership_requests) or service.is_busy():
+        if (
+            len(self.numbering)
+            or len(self.membership_requests)
+            or service.is_busy()
+            or self.requests.needs_housekeeping
+        ):
             return self._housekeeping_due
         if core.role == LEADER or service.clients:
             return min(deadline, self._housekeeping_due + self.options.keepalive)

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 
 from coord._backends import elastic_member
+from coord._backends.backup.rollback import mark_if_replaced
 from coord._backends.helper import Helper
 from coord._backends.member import MemberBackend
 from coord._backends.member_config import ALONE, MemberConfig
@@ -41,6 +42,7 @@ from coord._member.worker_versions import WorkerVersions
 from coord._platform import forks, shutdown
 from coord._platform.clock import clock
 from coord._platform.gil import ContentionDetector
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.spawn import Noticeable, SpawnError
 from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thread
@@ -425,8 +427,10 @@ class Host:
             self._dying_since = None
             return False
         deadline = clock() + timeout
-        member = self._candidate = made or self._new_member(timeout)
         try:
+            if self._incarnation:
+                mark_if_replaced(self._path)
+            member = self._candidate = made or self._new_member(timeout)
             member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
             self._candidate = None
@@ -510,6 +514,7 @@ class Host:
         try:
             found = read_identity(OsFiles(), self._path)
         except (DamagedIdentity, OSError) as error:
+            reraise_interrupt(error)
             _log.warning("the identity file in %s cannot be read: %s", self._path, error)
             return
         if found is not None:
@@ -566,5 +571,6 @@ def _holder(path: str) -> str:
     try:
         with open(os.path.join(path, LOCK), "rb") as file:
             return file.read(32).decode("ascii", "replace").strip() or "?"
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return "?"

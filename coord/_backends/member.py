@@ -13,6 +13,7 @@ from typing import Any
 
 import coord.peer_list as peer_list
 from coord._backends.backup.automatic import finish_recovery
+from coord._backends.backup.rollback import RollbackDetector, recover_if_restored
 from coord._backends.control.on_demand import Control
 from coord._backends.discovery import locate
 from coord._backends.member_config import (
@@ -35,6 +36,7 @@ from coord._consensus.storage.directory import DataDirectory, boot_id, directory
 from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.liveness import LivenessLock, acquire_member_lock
+from coord._consensus.storage.position import may_be_outdated
 from coord._consensus.storage.retirement import PREVIOUS, set_aside_if_retired
 from coord._consensus.storage.volatile import VolatileStorage
 from coord._consensus.wire.frame import Identity, fingerprint, sender_name
@@ -275,6 +277,7 @@ class MemberBackend:
         if self.config.voters:
             ttl, segment_bytes = self.options.session_ttl, self.options.wal_segment_bytes
             finish_recovery(OsFiles(), self._data_dir, ttl, segment_bytes, mint=_mint, wall_clock=time.time)
+        recover_if_restored(self._data_dir, self.options)
         lock = partial(
             open_directory, self._data_dir, group=self.group, name=self.name, fingerprint=self._fingerprint, mint=_mint
         )
@@ -376,6 +379,8 @@ class MemberBackend:
             conflict = read_conflict(directory.files, directory.path)
             replica.discovery.split_brain.remember(conflict, partial(record_conflict, directory))
         loop.periodic_tasks.append(partial(_check_files, replica, directory, loop.transport))
+        if directory is not None and isinstance(loop.transport, ZeroMQTransport):
+            loop.periodic_tasks.append(RollbackDetector(replica, directory.path, loop.transport.is_worker).check)
         if isinstance(storage, DiskStorage):
             storage.timed = replica.counters.fsync.add
         if self._keys is not None:
@@ -398,8 +403,8 @@ class MemberBackend:
         False.
 
         Holding the directory lock proves that the earlier process is dead, if the directory was last used since this
-        machine booted. However, a leader's work may continue after its node was stopped, and programs of `coord lock
-        run` may outlive the member.
+        machine booted and is not a copy. However, a leader's work may continue after its node was stopped, and programs
+        of `coord lock run` may outlive the member.
         """
         if directory is None:
             return False
@@ -413,7 +418,7 @@ class MemberBackend:
         still_running = self._real_data_dir() in _stopped_with_running_work
         if isinstance(directory.files, OsFiles):
             self._liveness, another = acquire_member_lock(directory.path)
-            still_running = still_running or another
+            still_running = still_running or another or may_be_outdated(directory.path)
         return same_machine and not still_running and not read_leases(directory.path).until
 
     def _real_data_dir(self) -> str:

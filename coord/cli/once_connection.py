@@ -24,7 +24,7 @@ from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import InProcessConnection, start_within_limit
-from coord.cli.standby import is_standby, require_single, standby_worker
+from coord.cli.standby import is_recovering, is_standby, require_single, standby_worker
 from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
 from coord.transports.address import look_up, parse_peer
@@ -120,16 +120,16 @@ def _start_worker(path: str, name: str, group: str, period: Period, ttl_max: int
 
 
 def _await_dead_holder(worker: Client, path: str, lock: str) -> None:
-    """Wait while `lock` is held by a dead process or is in its lock-delay.
+    """Wait while `lock` is held by a dead process or is in its lock-delay, or a restore delays all grants.
 
-    Both expire in cluster time, which advances only while a member runs. Under cron, that is normally a fraction of a
+    All expire in cluster time, which advances only while a member runs. Under cron, that is normally a fraction of a
     second per call.
     """
     deadline = clock() + _EXPIRY_SECONDS
     while is_standby(path) and clock() < deadline:
         facts = caller_of(worker).view.lock(lock)
         blocked = facts.delays_left(shared=False) or any(_is_dead(path, hold.owner) for hold in facts.holders)
-        if not blocked:
+        if not blocked and not is_recovering(worker):
             return
         time.sleep(_POLL_SECONDS)
 
@@ -140,4 +140,4 @@ def _is_dead(path: str, owner: str) -> bool:
     A standby member serves only clients that hold a liveness lock, so a client without that lock is dead.
     """
     _, is_client, instance = owner.rpartition("~")
-    return bool(is_client) and (not liveness.exists(path, instance) or liveness.is_dead(path, instance))
+    return bool(is_client) and not liveness.is_held(path, instance)

@@ -25,7 +25,7 @@ from coord._consensus.machine.limits import Limits
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.wire.version import NEWEST
-from coord._features.coordinator import set_backend
+from coord._features.coordinator import backend_of, set_backend
 from coord._member.replica import Replica, member_of
 from coord._platform.clock import clock
 from coord.cli.stopped import StoppedMember, read_directory
@@ -54,6 +54,14 @@ def is_standby(path: str) -> bool:
     return any(name.startswith(liveness.PREFIX + _PREFIX) for name in os.listdir(path))
 
 
+def is_recovering(worker: Client) -> bool:
+    """Return whether a standby worker runs a member that grants no locks yet after a recovery or a restore."""
+    backend = backend_of(worker)
+    assert isinstance(backend, _StandbyBackend) and backend._host is not None
+    member = backend._host.running
+    return isinstance(member, _StandbyMember) and member.is_recovering()
+
+
 def require_single(stored: StoppedMember) -> None:
     """Raise Unavailable unless the stored member is the only member of its group."""
     name, members = stored.coordinator.name, list(stored.coordinator.membership.members)
@@ -76,6 +84,10 @@ class _StandbyMember(HostMember):
         lock = liveness.LivenessLock(directory.path, f"{_PREFIX}{rng.getrandbits(64):016x}", self._protocol)
         loop.at_end.append(lock.release)
         return super()._build(loop, rng, directory)
+
+    def is_recovering(self) -> bool:
+        gate = member_of(self._caller.running_loop()).machine.locks.gate
+        return bool(gate.opens_at and gate.recoveries)
 
     def serves_application(self) -> bool:
         """Return whether any client other than a `coord` command is attached."""

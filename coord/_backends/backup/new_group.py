@@ -46,8 +46,13 @@ class NewGroup:
     before: int
 
 
-def force_new_group(stopped: StoppedDirectory, found: Survey, group_number: int, set_epoch: bytes) -> NewGroup:
-    """Convert the stopped member into a new single-member group. See `derive_initial_state` for `set_epoch`."""
+def force_new_group(
+    stopped: StoppedDirectory, found: Survey, group_number: int, set_epoch: bytes, used: int = 0, id_prefix: int = 0
+) -> NewGroup:
+    """Convert the stopped member into a new single-member group. See `derive_initial_state` for the arguments.
+
+    `used` is a log index that the old group is known to have reached.
+    """
     replayed = found.replayed
     known = replayed.membership
     address, version = "", FIRST_PROTOCOL
@@ -64,7 +69,9 @@ def force_new_group(stopped: StoppedDirectory, found: Survey, group_number: int,
         roster = replayed.machine.roster
         seat = Seat(roster.last_number + _ROSTER_GAP, found.name, stopped.identity.incarnation, 0)
         replayed.machine.roster = Roster(roster.epoch + _ROSTER_GAP, (seat,), (seat.number,), (), seat.number)
-    cut = derive_initial_state(replayed.machine, stopped.hard_state.term, INDEX_GAP, set_epoch)
+    cut = derive_initial_state(
+        replayed.machine, stopped.hard_state.term, INDEX_GAP + max(0, used - before), set_epoch, id_prefix
+    )
     meta = describe(cut, stopped.hard_state.term, membership)
     stopped.replace_data(meta, cut.chunks())
     return NewGroup(meta, found.name, replayed.machine.epoch, before)
@@ -86,14 +93,17 @@ def next_epoch(epoch: int) -> int:
     return following
 
 
-def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes) -> StateCapture:
+def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes, id_prefix: int = 0) -> StateCapture:
     """Return the initial state of a new group, given the old group's last state in `machine`.
 
     The index advances by `gap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
     commands make these changes, so the result is the same on every machine. Sessions expire and their ephemeral keys
     are deleted. A held lock stays unavailable for its lock-delay, because its holder may still be running.
+
+    Transaction ids start with `id_prefix`, or with the group number if it is 0. The prefix must change, so that the old
+    group's transactions are not mistaken for the new group's.
     """
-    machine.transactions.id_prefix = 0  # the old group's transactions must not be mistaken for the new group's
+    machine.transactions.id_prefix = id_prefix
     index, time, old_epoch = machine.applied_index + gap, machine.time, machine.epoch
     machine.skip(index, time)
     for payload in _initial_commands(machine, term, set_epoch):

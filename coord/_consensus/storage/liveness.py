@@ -3,6 +3,9 @@
 The directory's own lock is not enough, because a process can release the directory and still finish work that it
 started. A process ID is not enough either: exec keeps the ID, and a restarted container numbers its processes
 differently. The kernel releases these locks when the process exits or calls exec, and never earlier.
+
+A copy of a lock file is unlocked even while the process lives. Each file therefore contains a stamp: the boot, device
+and inode on which it was locked. No other file can have that stamp while the process keeps the original open.
 """
 
 from __future__ import annotations
@@ -10,9 +13,11 @@ from __future__ import annotations
 import fcntl
 import os
 import random
-from contextlib import suppress
+from enum import Enum, auto
 
+from coord._consensus.storage.directory import boot_id
 from coord._platform.descriptors import Descriptors
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 
 #: The prefix of the lock files' names.
@@ -21,6 +26,8 @@ PREFIX = "alive-"
 _MEMBER = "member-"
 #: The newest protocol version of the release whose workers leave their file empty.
 _VERSION_IF_EMPTY = 2
+#: The size of the version field, which is all that older releases read, and the maximum size of the stamp after it.
+_VERSION_BYTES, _STAMP_BYTES = 8, 160
 _FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW
 
 
@@ -44,12 +51,13 @@ class LivenessLock:
             self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | _FLAGS, 0o600)
             keep_owner(self._path, self._descriptor)
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
+        except OSError as error:
             self._unlock()
+            reraise_interrupt(error)
             return
-        if version is not None:
-            with suppress(OSError):  # on a full disk this worker counts as an older one, which is safe
-                os.pwrite(self._descriptor, b"%d\n" % version, 0)
+        field = b"" if version is None else b"%d\n" % version
+        with ignoring(OSError):  # on a full disk this process counts as one of an older release, which is safe
+            os.pwrite(self._descriptor, field.ljust(_VERSION_BYTES) + _stamp(self._descriptor), 0)
 
     def release(self) -> None:
         """Release the lock. Call this only after all work that this process started has finished. Idempotent."""
@@ -62,29 +70,64 @@ class LivenessLock:
         _close(self._files, descriptor)
 
 
+class _State(Enum):
+    #: The file is locked, or cannot be checked.
+    HELD = auto()
+    #: The file is unlocked, and is the file that the process had locked.
+    DEAD = auto()
+    #: The file is missing, or is unlocked and may be a copy.
+    UNKNOWN = auto()
+
+
 def is_dead(directory: str, name: str) -> bool:
-    """Return whether the process that held the lock `name` is definitely dead. If so, remove the lock file."""
+    """Return whether the process that held the lock `name` is definitely dead. Remove the file if it is unlocked."""
+    return _probe(directory, name) is _State.DEAD
+
+
+def is_held(directory: str, name: str) -> bool:
+    """Return whether the lock `name` is held, and remove its file otherwise. False is not a proof of death."""
+    return _probe(directory, name) is _State.HELD
+
+
+def _probe(directory: str, name: str) -> _State:
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
         descriptor = files.open(path, os.O_RDONLY | _FLAGS)
-    except OSError:
-        return False
+    except OSError as error:
+        reraise_interrupt(error)
+        return _State.UNKNOWN if isinstance(error, FileNotFoundError) else _State.HELD
     try:
         # Use a shared lock, so that concurrent checks do not mistake each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError:
-        return False
+        is_original = os.pread(descriptor, _STAMP_BYTES, _VERSION_BYTES) == _stamp(descriptor)
+    except OSError as error:
+        reraise_interrupt(error)
+        return _State.HELD
     else:
         _remove(path)
-        return True
+        return _State.DEAD if is_original else _State.UNKNOWN
     finally:
         _close(files, descriptor)
+
+
+def _stamp(descriptor: int) -> bytes:
+    status = os.fstat(descriptor)
+    return b"%s %d %d\n" % (boot_id(), status.st_dev, status.st_ino)
+
+
+def used_since_boot(directory: str) -> bool:
+    """Return whether the directory has a lock file, or a copy of one, that was created since this machine booted."""
+    for name in _names(directory):
+        with ignoring(OSError), open(os.open(f"{directory}/{PREFIX}{name}", os.O_RDONLY | _FLAGS), "rb") as file:
+            if os.pread(file.fileno(), _STAMP_BYTES, _VERSION_BYTES).startswith(boot_id() + b" "):
+                return True
+    return False
 
 
 def acquire_member_lock(directory: str) -> tuple[LivenessLock, bool]:
     """Acquire the liveness lock for a process that is about to run the member.
 
-    Also return whether a process that previously ran the member is still alive, and might still be finishing its work.
+    Also return whether a process that previously ran the member may still be alive and finishing its work.
     """
     still_alive = [name for name in _names(directory) if name.startswith(_MEMBER) and not is_dead(directory, name)]
     return LivenessLock(directory, f"{_MEMBER}{random.SystemRandom().getrandbits(64):016x}"), bool(still_alive)
@@ -109,36 +152,38 @@ def versions_below(directory: str, limit: int) -> set[int]:
             continue
         try:
             with open(os.open(f"{directory}/{file}", os.O_RDONLY | _FLAGS), "rb") as opened:
-                text = opened.read(8).strip()
+                text = opened.read(_VERSION_BYTES).strip()
         except (FileNotFoundError, PermissionError):
             continue  # it has just ended, or another user left it behind
         version = int(text) if text.isdigit() else _VERSION_IF_EMPTY
-        if version < limit and not is_dead(directory, name):
+        if version < limit and is_held(directory, name):
             versions.add(version)
     return versions
 
 
 def sweep(directory: str) -> None:
-    """Remove the lock files of all dead processes."""
+    """Remove all lock files that no process holds."""
     for name in _names(directory):
-        is_dead(directory, name)
+        _probe(directory, name)
 
 
 def _names(directory: str) -> list[str]:
     try:
         found = os.listdir(directory)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return []
     return [name.removeprefix(PREFIX) for name in found if name.startswith(PREFIX)]
 
 
 def _close(files: Descriptors, descriptor: int) -> None:
-    with suppress(OSError):  # the file descriptor is closed even after an error
+    with ignoring(OSError):  # the file descriptor is closed even after an error
         files.close(descriptor)
 
 
 def _remove(path: str) -> None:
     try:
         os.unlink(path)
-    except OSError:
+    except OSError as error:
+        reraise_interrupt(error)
         return  # a later start tries again

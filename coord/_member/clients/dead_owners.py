@@ -19,6 +19,7 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.directory import belongs_to
 from coord._consensus.storage.liveness import is_dead, sweep
+from coord._consensus.storage.position import may_be_outdated
 from coord._consensus.wire.client_messages import Alive
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import MemberAlive
@@ -204,12 +205,13 @@ class DeadOwners:
         self._background(lambda: partial(self._take_over, name, member, _read_dead_member(member)))
 
     def _take_over(self, name: str, member: _Neighbour, state: _DeadMemberState | None) -> None:
-        """Clean up after a dead member. `state` is None if its data directory is unreadable by this process."""
+        """Clean up after a dead member. `state` is None if its data directory is unreadable or a copy."""
         assert self._deaths is not None, "watch() has not been called"
         if state is None:
             own = self._replica.identity.name
             _log.info(
-                "%s: member %s appears dead, but its data directory is unreadable. Its session will expire normally.",
+                "%s: member %s appears dead, but its data directory is unreadable or was restored. "
+                "Its session will expire normally.",
                 own,
                 name,
             )
@@ -273,8 +275,12 @@ def _boot_of(process: ProcessIdentity | None) -> str:
 
 
 def _read_dead_member(member: _Neighbour) -> _DeadMemberState | None:
-    """Return the state that a dead member left on disk, or None if it is unreadable. Blocks on disk I/O."""
+    """Return the state that a dead member left on disk, or None if it is unreadable or a copy. Blocks on disk I/O."""
     directory = member.directory
-    if not belongs_to(directory, member.incarnation) or not lease_file.is_readable(directory):
+    if (
+        not belongs_to(directory, member.incarnation)
+        or not lease_file.is_readable(directory)
+        or may_be_outdated(directory)
+    ):
         return None
     return _DeadMemberState(lease_file.read_leases(directory).until, attached(os.path.join(directory, CLIENTS)))

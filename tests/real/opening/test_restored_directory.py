@@ -1,0 +1,164 @@
+"""A copy of a data directory neither proves that a process has died, nor sets fencing tokens back."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import coord
+from cli.harness import run_forked
+from coord._consensus.machine.transaction_rows import stem_of
+from coord._consensus.storage import liveness
+from coord._consensus.storage.directory import read_identity
+from coord._consensus.storage.files import OsFiles
+from coord._member.clients.dead_owners import _Neighbour, _read_dead_member
+from coord._member.replica import member_of
+from coord._platform.clock import clock
+from coord._platform.processes import this_process
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
+
+SHORT = coord.Options(
+    wal_segment_bytes=64 << 10, session_ttl=1.0, election_timeout=(0.3, 0.5), heartbeat=0.05, default_timeout=MAX_WAIT
+)
+LONG = coord.Options(wal_segment_bytes=64 << 10, session_ttl=5 * MAX_WAIT, default_timeout=MAX_WAIT)
+
+
+def copy(source: Path, target: Path) -> Path:
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock*", "*.tmp"), dirs_exist_ok=True)
+    return target
+
+
+def replace_files(backup: Path, data: Path, but: tuple[str, ...] = ()) -> None:
+    """Give each file a new inode, as tar does. The files that reveal the restore come last."""
+    staged = copy(backup, backup.with_name("staged"))
+    for file in data.iterdir():
+        if file.name.startswith(("wal-", "snapshot-")) and not (staged / file.name).exists():
+            file.unlink()
+    for file in sorted(staged.iterdir(), key=lambda file: (file.name == "LOCK", file.name == "position")):
+        if file.name not in but:
+            file.replace(data / file.name)
+
+
+def replace_changed_files(backup: Path, data: Path) -> None:
+    """Leave the lock file alone, as rsync does."""
+    replace_files(backup, data, but=("LOCK",))
+
+
+def token_of(here: coord.Coordinator) -> int:
+    def attempt() -> int:
+        with suppress(coord.CoordError), here.lock("media", timeout=5) as hold:
+            return hold.token
+        return 0
+
+    return until(attempt, "the lock is granted")
+
+
+def transaction_prefix(node: coord.Node) -> str:
+    replica = member_of(node._caller.loop)
+    return stem_of(replica.machine, replica.lease.session, replica.identity.group_number).partition("-")[0]
+
+
+def has_lost(here: coord.Coordinator, key: str) -> bool:
+    with suppress(coord.CoordError):
+        return here.config.get(key, timeout=1) is None
+    return False
+
+
+def test_only_the_original_lock_file_proves_a_death(tmp_path: Path) -> None:
+    (data := tmp_path / "data").mkdir()
+    program = f"import {liveness.__name__} as m; m.LivenessLock({str(data)!r}, 'w', 3); print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=-1, stdout=-1) as child:
+        child.stdout.readline()
+        assert int((data / "alive-w").read_bytes()[:8]) == 3, "older releases read this field"
+        copy(copy(data, tmp_path / "backup"), data)
+        assert not liveness.is_dead(str(data), "w")
+        assert not liveness.is_dead(str(tmp_path / "backup"), "w")
+        child.kill()
+    assert liveness.is_dead(str(data), "w")
+
+
+@pytest.mark.parametrize("restore", [replace_files, replace_changed_files])
+def test_workers_wait_for_the_leases_and_get_higher_tokens(directory: Path, restore: Callable[..., None]) -> None:
+    data = directory / "data"
+    settings = {"data_dir": data, "options": SHORT, "registry": None, "mode": "thread"}
+    with coord.open(**settings) as one, coord.open(**settings, cache=[""]) as other:
+        one.config["kept"] = 1
+        backup = copy(data, directory / "backup")
+        for _ in range(2):
+            one.config["lost"] = 1
+            until(lambda: "lost" in other.config)
+            before = max(token_of(one) for _ in range(10))
+            until(lambda: (data / "position").read_bytes() != (backup / "position").read_bytes(), "it is recorded")
+            restored_at = clock()
+            restore(backup, data)
+            until(lambda: has_lost(other, "lost") and has_lost(one, "lost"), "the member runs on the backup")
+            assert token_of(other) > before
+            assert clock() >= restored_at + 2 * SHORT.session_ttl
+            assert other.config["kept"] == 1
+
+
+def test_a_worker_reveals_a_restore_that_left_no_trace(directory: Path) -> None:
+    data = directory / "data"
+    settings = {"data_dir": data, "options": SHORT, "registry": None, "mode": "thread"}
+    with coord.open(**settings) as one, coord.open(**settings) as other:
+        backup = copy(data, directory / "backup")
+        before = max(token_of(other) for _ in range(20))
+        replace_files(backup, data, but=("LOCK", "position"))
+        one.stop()
+        assert token_of(other) > before
+
+
+def test_a_copy_does_not_grant_a_lock_that_was_taken_after_the_backup(directory: Path) -> None:
+    with coord.Node("a", data_dir=directory / "data", options=LONG, registry=None) as node:
+        backup = copy(directory / "data", directory / "backup")
+        with node.lock("media"), coord.Node("a", data_dir=backup, options=LONG, registry=None) as clone:
+            assert not clone.lock("media").acquire(blocking=False)
+            assert transaction_prefix(clone) != transaction_prefix(node)
+
+
+@pytest.mark.slow
+def test_a_cron_job_outlasts_the_wait_after_a_restore(directory: Path) -> None:
+    """The wait is in cluster time, which would hardly advance if each call gave up immediately."""
+    with coord.open(data_dir=directory / "data", options=SHORT, registry=None):
+        backup = copy(directory / "data", directory / "backup")
+    done = run_forked("once", "run", "report", "monday", "-d", str(backup), "--", "echo", "ran")
+    assert done.stdout == "ran\n", done.stderr
+
+
+def test_a_directory_that_was_moved_while_stopped_grants_locks_immediately(directory: Path) -> None:
+    with coord.open(data_dir=directory / "data", options=LONG, registry=None) as here:
+        before = token_of(here)
+    with coord.open(data_dir=copy(directory / "data", directory / "moved"), options=LONG, registry=None) as here:
+        assert token_of(here) > before
+
+
+def test_a_member_that_restarts_on_a_copy_keeps_the_lock_delay(directory: Path) -> None:
+    peers = dict(zip("abc", free_addresses(), strict=False))
+
+    def member(name: str, place: str) -> coord.Node:
+        return coord.Node(name, bind=peers[name], peers=peers, data_dir=directory / place, options=LONG, registry=None)
+
+    with member("b", "b") as b, member("c", "c"):
+        with member("a", "a") as a:
+            hold = a.lock("media").acquire()
+            (directory / "a").rename(directory / "old")
+            until(lambda: not hold.held(), "the member has stopped")
+        copy(directory / "old", directory / "copy")
+        with member("a", "copy") as again:
+            again.config["session"] = "open"
+            assert not b.lock("media").acquire(blocking=False)
+
+
+def test_a_neighbour_does_not_trust_the_leases_in_a_copy(directory: Path) -> None:
+    data = directory / "data"
+    coord.Node("a", data_dir=data, options=LONG, registry=None).start().stop()
+    member = _Neighbour(read_identity(OsFiles(), str(data)).incarnation, this_process(), 1, str(data))
+    assert _read_dead_member(member) is not None
+    assert _read_dead_member(member._replace(directory=str(copy(data, directory / "copy")))) is None

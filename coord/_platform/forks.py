@@ -14,8 +14,10 @@ import sys
 import threading
 import time
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from coord._platform import gil, green_threads
@@ -38,11 +40,12 @@ class WeakOrderedSet(Generic[T]):
     """An insertion-ordered set of weak references. Unlike a `WeakSet`, it can be modified while a thread iterates."""
 
     def __init__(self) -> None:
-        self._references: dict[weakref.ref[T], None] = {}
+        self._references: OrderedDict[weakref.ref[T], None] = OrderedDict()
+        # A callback in Python could run a signal handler, whose exception would be lost. `dict.pop` has no keywords.
+        self._forget = partial(self._references.pop, default=None)
 
     def add(self, obj: T) -> None:
-        references = self._references
-        references[weakref.ref(obj, lambda gone: references.pop(gone, None))] = None
+        self._references[weakref.ref(obj, self._forget)] = None
 
     def discard(self, obj: T) -> None:
         self._references.pop(weakref.ref(obj), None)

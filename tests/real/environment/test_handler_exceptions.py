@@ -2,6 +2,7 @@
 
 import signal
 import sqlite3
+import sys
 from contextlib import closing
 from functools import partial
 
@@ -9,7 +10,7 @@ import pytest
 
 import coord
 from coord._features.transactions.participants.base import BestEffort
-from coord._platform import logs, threads
+from coord._platform import forks, logs, threads
 from coord.testing.participants import HookedParticipant
 from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, run_handler
 from support.waiting import MAX_WAIT, until
@@ -103,6 +104,16 @@ class Limit:
 def test_each_form_of_handler(handler):
     with pytest.raises(SoftTimeLimit):
         threads.attempt(partial(run_handler, handler))
+
+
+def test_freeing_a_registered_handle_runs_no_python_code_that_could_lose_an_exception():
+    handles, handle, files = forks.WeakOrderedSet(), Limit(), []
+    handles.add(handle)
+    sys.setprofile(lambda frame, event, argument: files.append(frame.f_code.co_filename))
+    del handle
+    sys.setprofile(None)
+    assert forks.__file__ not in files
+    assert not handles._references
 
 
 def test_an_ordinary_error_during_the_handling_of_an_interrupt_is_still_caught(caplog):

@@ -50,6 +50,7 @@ class LockRequest:
         "own_lease",
         "permits",
         "priority",
+        "promises",
         "reclaim",
         "release_id",
         "session",
@@ -95,6 +96,9 @@ class LockRequest:
         self.cached = cached
         #: Another process uses the hold, and may rely on its lease even after this process has seen a revocation.
         self.is_delegated = False
+        #: The times until which the caller was promised that no other request gets the lock. A set lets threads raise
+        #: the maximum without a mutex. The caller clears it when it is done with the hold.
+        self.promises: set[float] = set()
         self.notify = notify
         self.lost = lost
         self.claim = [True]
@@ -159,6 +163,17 @@ class LockRequest:
     def until(self) -> float:
         """The time when the lock's TTL expires, according to this process's clock."""
         return float("inf") if self.own_lease is None else self.own_lease.until
+
+    def promise(self, until: float) -> None:
+        """Keep the lock from other requests until `until`, even if the hold is revoked. Any thread may call this.
+
+        `until` must be within the lease. The promise only counts if the hold is still valid *after* this call.
+        """
+        self.promises.add(until)
+        self.promises.difference_update(sorted(self.promises.copy())[:-1])
+
+    def is_promised(self, now: float) -> bool:
+        return any(now < until for until in self.promises.copy())
 
     def give_up(self) -> bool:
         """Stop waiting for the lock. Any thread may call this.

@@ -59,6 +59,8 @@ class LockRequests:
         #: All unfinished requests, in the order in which they were made.
         self._live: dict[LockRequest, None] = {}
         self._named: dict[tuple[int, int], LockRequest] = {}
+        #: Requests whose cancellation waits for the end of a promise. See `LockRequest.promise`.
+        self._promised: dict[LockRequest, None] = {}
         #: Commands waiting for space in the proposal queue: (request, maker, arguments, done).
         self._backlog: deque[tuple[LockRequest, Maker, tuple[Any, ...], Done]] = deque()
         #: Callbacks by lock name. They run on any change to the lock, including changes made by other sessions.
@@ -76,6 +78,11 @@ class LockRequests:
     def held(self) -> int:
         """The number of locks that callers currently hold. Any thread may read this."""
         return sum(request.is_in_use for request in self._all())
+
+    @property
+    def needs_housekeeping(self) -> bool:
+        """Whether `housekeep` must run even if the engine is otherwise idle."""
+        return bool(self._promised)
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
         """Return two lists: the held locks, and the names of the locks that callers are waiting for.
@@ -157,11 +164,13 @@ class LockRequests:
         self._submit_acquire(request)
 
     def abandon(self, request: LockRequest) -> None:
-        """Cancel the request, or release the lock if it was granted. This method is idempotent."""
+        """Cancel the request, or release the lock once its promise, if any, has ended. Idempotent."""
         self._make_ordinary(request)
         if request.state in (BORROWED, LEAVING, OVER):
             return
-        if request.state == NEW or not request.id:
+        if request.is_promised(self._context.now):
+            self._promised[request] = None
+        elif request.state == NEW or not request.id:
             # The request has not been submitted in the current session, or is still in the backlog.
             self._finish(request)
         elif request.state == SUBMITTED and self._withdrawn(request.id):
@@ -330,8 +339,12 @@ class LockRequests:
                 self._lose(request, lease.ended)
 
     def housekeep(self) -> None:
-        """Retry backlogged commands and pending grant notifications. Called once per heartbeat."""
+        """Retry backlogged commands and pending grant notifications, and end promises. Called once per heartbeat."""
         self._drain()
+        for request in list(self._promised):
+            if not request.is_promised(self._context.now):
+                del self._promised[request]
+                self._cancel(request)
         for request in self._named.values():
             if request.state == HELD and not request.notified:
                 self._notify_granted_later(request)
@@ -346,6 +359,8 @@ class LockRequests:
             if request.state == HELD and request.notified:
                 ended = request.lease.ended if request.lease is not None else ""
                 self._lose(request, ended or "stopped")
+            elif request in self._promised:
+                self._finish(request)
             elif request.state not in (SUBMITTED, LEAVING):
                 self._finish(request)
                 self._context.defer(self._refuse, request, error)
@@ -418,6 +433,7 @@ class LockRequests:
         locks = self._context.machine.locks
         hold = locks.hold(request.session, request.id)
         if hold is not None and locks.is_revoked(request.session, request.id):
+            request.token = hold.token  # a downgrade may have changed it
             self._on_revoked(request)
         elif hold is not None:
             # A downgrade gives the hold another token.
@@ -435,11 +451,27 @@ class LockRequests:
     def _on_revoked(self, request: LockRequest) -> None:
         if request.notified:
             self._lose(request, REVOKED)
+            # Only now is the hold marked as lost, so that its caller cannot obtain another promise.
+            self._acknowledge_revocation(request)
             return
         # The caller has not seen this grant, so it keeps waiting with a new request.
         self._drop(request.detach_grant())
         self._forget(request)
         self._context.defer(self._resubmit, request)
+
+    def _acknowledge_revocation(self, request: LockRequest) -> None:
+        """Release a revoked hold. If it may still be in use, report the delivery instead, to keep the session alive.
+
+        The group keeps a hold for a session TTL after the delivery, which is longer than any promise.
+        """
+        delivery = request.name, request.session, request.token, True
+        if request.is_delegated:
+            self._submit(request, commands.revoke, delivery, lambda reply: ignore(self._finish(request)))
+        elif request.is_promised(self._context.now):
+            self._promised[request] = None
+            self._submit(request, commands.revoke, delivery, ignore)
+        else:
+            self._cancel(request)
 
     def _notify_granted_later(self, request: LockRequest) -> None:
         """Defer the grant notification until the end of this loop iteration. By then, the lease's state is up to
@@ -537,11 +569,9 @@ class LockRequests:
     def _lose(self, request: LockRequest, reason: str) -> None:
         self.record_hold_end(request, self._context.now)
         self._context.counters.lock_lost(request.name, reason)
-        if reason == REVOKED and request.is_delegated:
+        if reason == REVOKED:
             self._leave(request)
-            arguments = request.name, request.session, request.token, True
-            self._submit(request, commands.revoke, arguments, lambda reply: ignore(self._finish(request)))
-        elif reason in (LAPSED, REVOKED):
+        elif reason == LAPSED:
             # This process no longer holds the lock, but the group may think so, since the session may still be open.
             self._cancel(request)
         elif reason == TTL and request.own_lease is not None and request.own_lease.unanswered:
@@ -572,6 +602,7 @@ class LockRequests:
         """Finish the request, and return the callback that is waiting for its release, if any."""
         self._named.pop((request.session, request.id), None)
         self._live.pop(request, None)
+        self._promised.pop(request, None)
         request.state = OVER
         self._context.counters.changed()
         done, request.done = request.done, None

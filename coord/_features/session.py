@@ -54,9 +54,9 @@ class Session:
         return self._lease().state(loop.clock())
 
     def remaining(self) -> float:
-        """Return how many more seconds this session is guaranteed to keep its locks.
+        """Return how many more seconds this session is guaranteed to last, or 0 if there is no such guarantee.
 
-        Returns 0 if there is no such guarantee.
+        A single lock can end sooner, by its TTL or a revocation. `Hold.remaining` covers both.
         """
         loop = self._caller.running_loop()
         return self._lease().remaining(loop.clock())

@@ -158,7 +158,8 @@ class EtcdEngine(EngineBase):
         self.own.renew_every(self._renewal_schedule.interval)
         # Keep a thread, so that held locks do not depend on being able to start a new one for each renewal.
         self._workers.shrink(keep=int(not self._renewal_schedule.idle or now < self._linger_until))
-        housekeeping = max(self._housekeeping_due, now if self.unanswered else self._earliest_expiry)
+        is_busy = self.unanswered or self.requests.needs_housekeeping
+        housekeeping = max(self._housekeeping_due, now if is_busy else self._earliest_expiry)
         return min(self.own.deadline(), housekeeping, *(at for at in (self._open_at, self._linger_until) if at > now))
 
     def restart_outbox(self) -> None:

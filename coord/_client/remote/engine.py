@@ -582,7 +582,7 @@ class Remote(EngineBase):
     def _deadline(self) -> float:
         due = min(self.connection.deadline(), self._attach_at, self.own.deadline())
         has_queries = bool(self.queries)
-        if has_queries or self.numbering:
+        if has_queries or self.numbering or self.requests.needs_housekeeping:
             due = min(due, self._housekeeping_due)
         if self.connection.address is not None:
             due = min(due, self.subscriptions.deadline())

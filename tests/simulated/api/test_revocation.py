@@ -1,7 +1,10 @@
 """Revoking one hold, in virtual time."""
 
+from contextlib import suppress
+
 import pytest
 
+import coord
 from coord._client.lock_requests import LockRequests
 from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import caller_of
@@ -49,6 +52,90 @@ def test_a_holder_that_does_not_know_keeps_the_lock_until_its_lease_and_delay_ha
     assert not leader.check_sequencer(sequencer)
     assert leader.lock("l").acquire(timeout=12) is None and not hold.held()
     assert leader.lock("l").acquire(timeout=5)
+
+
+@pytest.mark.parametrize("options", [{}, {"cached": True}, {"ttl": 60}, {"shared": True}], ids=str)
+def test_the_next_holder_waits_for_the_longest_check(group, options):
+    owner = group.followers()[0]
+    with owner.lock("other"):
+        owner.lock("l", **options).acquire().release()
+        hold = owner.lock("l", **options).acquire()
+        hold.check(min_remaining=5)
+        hold.check(min_remaining=1)
+        with pytest.raises(coord.LockLost):
+            hold.check(min_remaining=50)
+        revoke_first(group)
+        assert hold.lost.wait(0.1)
+        assert group.leader().lock("l").acquire(timeout=4.9) is None
+        assert group.leader().lock("l").acquire(timeout=1)
+
+
+def test_the_next_holder_waits_for_the_result_of_remaining_and_the_session_survives(group):
+    owner = group.followers()[0]
+    with owner.lock("other") as other:
+        seconds = owner.lock("l").acquire().remaining()
+        revoke_first(group)
+        assert group.leader().lock("l").acquire(timeout=seconds - 0.1) is None
+        other.check(min_remaining=5)
+        assert group.leader().lock("l").acquire(timeout=1)
+
+
+def test_leaving_the_block_ends_the_wait_for_a_check(group):
+    with suppress(coord.LockLost), group.followers()[0].lock("l") as hold:
+        hold.check(min_remaining=5)
+        revoke_first(group)
+        assert group.leader().lock("l").acquire(timeout=1) is None
+    assert group.leader().lock("l").acquire(timeout=1)
+
+
+def test_a_time_limit_waits_for_a_check(group):
+    grants = []
+
+    @group.followers()[0].once("job", key="k", time_limit=1)
+    def job(hold):
+        hold.check(min_remaining=5)
+        grants.extend(bool(group.leader().lock("once:job").acquire(timeout=seconds)) for seconds in (4.9, 1))
+
+    with pytest.raises(coord.LockLost, match="time_limit"):
+        job()
+    assert grants == [False, True]
+
+
+def test_revoking_a_run_that_is_past_its_time_limit_keeps_the_session_valid(group):
+    owner, leases = group.followers()[0], []
+
+    @owner.once("job", key="k", time_limit=1)
+    def job(hold):
+        hold.check(min_remaining=7)
+        group.run(1.5)
+        revoke_first(group, "once:job")
+        group.run(5)
+        leases.append(owner.session.remaining())
+
+    with pytest.raises(coord.LockLost):
+        job()
+    assert leases[0] > 6
+
+
+def test_the_next_term_waits_for_a_check_of_the_revoked_leader(group):
+    election, terms = group.followers()[0].election("e"), []
+    election.on_elected(terms.append)
+    election.volunteer()
+    group.wait_until(lambda: terms)[0].check(min_remaining=5)
+    revoke_first(group, "election:e")
+    group.run(4.9)
+    assert len(terms) == 1 and not terms[0].held()
+    group.run(3)
+    assert terms[1].held()
+
+
+def test_ending_a_session_and_recalling_a_lock_wait_for_a_check(group):
+    lock = group.followers()[0].lock("l", cached=True, lock_delay=0)
+    lock.acquire().release()
+    seconds = (hold := lock.acquire()).remaining()
+    group.leader().cluster.end_session(request_of(hold).session)
+    assert group.leader().lock("l").acquire(timeout=seconds) is None
+    assert group.leader().lock("l").acquire(timeout=5)
 
 
 def test_a_delegated_hold_expires_without_ending_the_session(group):

@@ -45,7 +45,7 @@ from coord.errors import IdentityError
 from coord.options import Options
 from fuzz.chooser import Chooser
 from golden.client_samples import FROM_CLIENT
-from golden.samples import COMMANDS_IN_ORDER, ONE, SECOND, TRANSACTION
+from golden.samples import COMMANDS_IN_ORDER, COMMANDS_OF, ONE, SECOND, TRANSACTION
 from wire.test_peer_codec import SAMPLES
 
 _STEPS_MAX = 40
@@ -66,8 +66,17 @@ _COMMANDS: list[list[Any]] = [
     *(list(command) for _, _, command in COMMANDS_IN_ORDER),
     [commands.TRANSACTION, 0, 0, 0, [], [(commands.PUT, "t/1", b"v", True, SECOND), (commands.DELETE, "é/key")]],
 ]
+#: Cached locks and revocations. Only a few byte values select them, so that most of the corpus keeps its meaning.
+_VERSION_4 = [list(command) for _, _, command in COMMANDS_OF[4] if command[0] >= commands.ACQUIRE]
 #: Commands that are about a request for a lock.
-_OF_A_HOLD = (commands.RELEASE, commands.CANCEL, commands.SET_VALUE, commands.DOWNGRADE)
+_OF_A_HOLD = (
+    commands.RELEASE,
+    commands.CANCEL,
+    commands.SET_VALUE,
+    commands.DOWNGRADE,
+    commands.CACHE,
+    commands.UNCACHE,
+)
 #: Questions that are answered, with arguments that make sense.
 _QUERIES: dict[str, list[Any]] = {
     **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness")},
@@ -197,7 +206,9 @@ class Harness:
         entries, known = [], self.known()
         session = _OTHER if self.chooser.byte() % 3 == 0 else _SESSION
         for _ in range(1 + self.chooser.byte() % 4):
-            command = list(_COMMANDS[self.chooser.byte() % len(_COMMANDS)])
+            choice = self.chooser.byte()
+            samples = _VERSION_4 if 216 <= choice < 248 else _COMMANDS
+            command = list(samples[choice % len(samples)])
             if command[0] >= commands.CLOSE_SESSION:
                 self.sequences[session] += 1
                 command[1:4] = [session, self.sequences[session], max(0, self.sequences[session] - 9)]
@@ -207,6 +218,9 @@ class Harness:
             if command[0] in _OF_A_HOLD and held:
                 hold = self.chooser.choice(held)
                 command[4:7] = [hold.name, hold.request, hold.token][: len(command) - 4]
+            elif command[0] == commands.REVOKE and (holds := list(self.replica.machine.locks._holds.values())):
+                hold = self.chooser.choice(holds)
+                command[4:7] = [hold.name, hold.session, hold.token]
             entries.append(encode_entry(_packed(self.chooser.changed(command, known))))
         if session == _SESSION:
             self.say(_ROUTES[0], Submit(1, self.number, entries))

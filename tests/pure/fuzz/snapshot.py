@@ -18,6 +18,7 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import MAGIC, DamagedState
 from coord._consensus.storage.snapshots import DamagedSnapshot, SnapshotStore, read_meta, verify_content
 from coord._consensus.storage.wal import Reserve
+from coord._consensus.wire.version import NEWEST
 from coord.errors import IdentityError
 from golden import samples
 
@@ -26,6 +27,7 @@ _DIRECTORY = samples.write_directory()
 _NAME, _WHOLE = _DIRECTORY.files["snapshot"]
 _PATH = f"{samples.PATH}/{_NAME}"
 _HEADER_BYTES = 16
+_COMMANDS = [*samples.COMMANDS_OF[4], *samples.COMMANDS_IN_ORDER]
 #: Where a member is that gets a snapshot.
 _BEHIND = 7
 _LENGTH = struct.Struct("<I")
@@ -34,7 +36,8 @@ _HASHES = re.compile(r"contents hash to (0x[0-9a-f]+), but the header specifies 
 
 def seeds() -> list[bytes]:
     """The state after each of the commands there are, and a file."""
-    states = [b"\0" + b"".join(machine.capture().chunks()) for machine, _ in samples.replay()]
+    machines = (machine for version in samples.COMMANDS_OF for machine, _ in samples.replay(version))
+    states = [b"\0" + b"".join(machine.capture().chunks()) for machine in machines]
     return [*states, bytes([FILE]) + _WHOLE]
 
 
@@ -87,9 +90,10 @@ def _work(machine: Machine) -> None:
     if index > 1 << 62 or time > 1 << 61:
         return  # no group has lived so long
     sessions = list(machine.sessions)
-    for number, (_, payload, _) in enumerate(samples.COMMANDS_IN_ORDER, start=1):
+    machine.protocol = NEWEST
+    for number, (_, payload, _) in enumerate(_COMMANDS, start=1):
         machine.apply(index + number, samples.TERM, time + number, payload)
-    index += len(samples.COMMANDS_IN_ORDER)
+    index += len(_COMMANDS)
     for session in sessions:
         index += 1
         machine.apply(index, samples.TERM, time, commands.expire_session(session, samples.TERM))

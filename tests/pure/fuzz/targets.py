@@ -10,13 +10,14 @@ from pathlib import Path
 
 from support.checkout import ROOT
 
-#: Beginnings of module names, without "coord.".
+#: Beginnings of module names, without "coord." and "_consensus.".
 TARGETS = {
-    "frames": ("wire", "raft.batch", "raft.membership", "machine.commands", "machine.replies"),
+    "frames": ("wire", "raft.batch", "raft.membership", "machine.command", "machine.replies"),
     "log": ("storage", "raft.batch", "raft.membership", "raft.initial_state", "raft.log"),
     "snapshot": ("storage.snapshots", "machine"),
     "core": ("raft",),
-    "clients": ("member", "machine", "security", "wire"),
+    "clients": ("_member", "machine", "security", "wire"),
+    "locks": ("machine",),
 }
 
 
@@ -30,4 +31,5 @@ def others(target: str) -> list[str]:
     """The modules of `coord` that are left alone: to watch them all takes three times as long."""
     modules = [path.relative_to(ROOT / "coord").with_suffix("").parts for path in (ROOT / "coord").rglob("*.py")]
     names = [".".join(part for part in parts if part != "__init__") for parts in modules]
-    return ["coord", *(f"coord.{name}" for name in names if name and not name.startswith(TARGETS[target]))]
+    unrelated = (name for name in names if not name.removeprefix("_consensus.").startswith(TARGETS[target]))
+    return ["coord", *(f"coord.{name}" for name in unrelated if name)]

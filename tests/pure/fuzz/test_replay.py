@@ -8,7 +8,7 @@ import random
 import pytest
 
 from fuzz.bounds import bounded
-from fuzz.targets import TARGETS, kept
+from fuzz.targets import TARGETS, kept, others
 from support.sample_sizes import examples
 
 #: Changed inputs of each target, and how many bytes of one are changed at most.
@@ -30,6 +30,13 @@ def test_replay(name: str) -> None:
         except Exception:
             print(f"{name}: {data.hex()}")  # a line for corpus.txt
             raise
+
+
+@pytest.mark.parametrize("prefix", sorted({prefix for prefixes in TARGETS.values() for prefix in prefixes}))
+def test_each_prefix_selects_modules_for_coverage(prefix: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(TARGETS, "none", ())
+    monkeypatch.setitem(TARGETS, "one", (prefix,))
+    assert set(others("one")) < set(others("none"))
 
 
 def mutant(rng: random.Random, data: bytes) -> bytes:

@@ -9,6 +9,8 @@ from typing import Any
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.limits import Limits
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire.version import NEWEST
 from machine.reference import Reference
 
 Made = tuple[bytes, tuple[Any, ...]]
@@ -29,11 +31,18 @@ WIDE = Limits(
 )
 #: Everything is granted at once or never.
 NO_QUEUE = replace(WIDE, lock_requests=4, waiters=0)
+_TTLS = (5, 100, 1000)
 LIMIT_NAMES = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 
 
 def limits_as_dict(limits: Limits) -> dict[str, int]:
     return dict(zip(LIMIT_NAMES, limits.row(), strict=True))
+
+
+def newest_machine(limits: Limits = WIDE) -> Machine:
+    machine = Machine(limits)
+    machine.protocol = NEWEST
+    return machine
 
 
 @dataclass(slots=True, frozen=True)
@@ -49,8 +58,12 @@ class Entry:
 class Historian:
     """Makes entries that know little of the state: many are duplicates, stale, conflicting or garbage."""
 
-    def __init__(self, rng: random.Random, limits: Limits = WIDE, locks: float = 1.0) -> None:
-        """`locks`: how much more often locks are the subject than they would be."""
+    def __init__(self, rng: random.Random, limits: Limits = WIDE, locks: float = 1.0, newest: bool = False) -> None:
+        """`locks`: how much more often locks are the subject than they would be.
+
+        `newest` adds hold TTLs, cached locks and revocations, which need a machine from `newest_machine`.
+        """
+        self.newest = newest
         self.rng = rng
         self.index = 0
         self.term = 1
@@ -68,9 +81,11 @@ class Historian:
         self.late: list[Made] = []
         #: (session, name, request, token): what was once held.
         self.former: list[tuple[int, str, int, int]] = []
-        self.reference = Reference(limits_as_dict(limits))
+        self.reference = Reference(limits_as_dict(limits), NEWEST if newest else 1)
         keys = {self.put: 12, self.delete: 5, self.transaction: 8}
         requests = {self.acquire: 16, self.release: 6, self.cancel: 4, self.downgrade: 2, self.set_value: 2}
+        if newest:
+            requests |= {self.cache: 8, self.uncache: 2, self.recall: 1, self.revoke: 5, self.renew: 2, self.tick: 3}
         rest = {self.end: 3, self.tick: 3, self.limits: 0.5, self.duplicate: 5, self.overdue: 2, self.garbage: 2}
         self.weights: dict[Any, float] = {**keys, **rest, self.raise_epoch: 0.5}
         self.weights |= {maker: weight * locks for maker, weight in requests.items()}
@@ -86,8 +101,12 @@ class Historian:
         due = self.reference.next_due()
         if due is not None and due - 100 < self.time < due + 10 and rng.random() < 0.2:
             self.time = due
+        elif self.newest and due is not None and rng.random() < 0.02:
+            self.time = due  # a recall lasts much longer than the other steps of the clock
         self.term += rng.random() < 0.05
         weights = {self.open: 2 if len(self.reference.sessions) > 1 else 9, **self.weights}
+        if self.newest and not (self.epoch and self.reference.sessions):
+            weights = {self.open: 1, self.raise_epoch: 1}  # so that short histories have holds too
         payload, logical = rng.choices([*weights], [*weights.values()])[0]()
         if logical is not None:
             self.old.append((payload, logical))
@@ -184,6 +203,8 @@ class Historian:
             *(name, shared, permits, rng.choice([0, 0, 0, 0, 1, 5, -5])),
             *(rng.random() < 0.75, delay, rng.random() < 0.35, rng.randbytes(rng.randrange(3))),
         )
+        if self.newest and rng.random() < 0.2:
+            fields += (rng.choice(_TTLS),)
         self.requests.append((sender[0], name, sender[1]))
         made = commands.acquire(*sender, *fields), ("acquire", *sender, *fields)
         if rng.random() < 0.1:
@@ -226,6 +247,30 @@ class Historian:
         session, name, request, token = self.hold()
         sender = self.sender(session)
         return commands.downgrade(*sender, name, request, token), ("downgrade", *sender, name, request, token)
+
+    def cache(self) -> Made:
+        session, name, request, _ = self.hold()
+        fields = (*self.sender(session), name, request)
+        return commands.cache(*fields), ("cache", *fields)
+
+    def uncache(self) -> Made:
+        session, name, request, _ = self.hold()
+        fields = (*self.sender(session), name, request)
+        return commands.uncache(*fields), ("uncache", *fields)
+
+    def recall(self) -> Made:
+        fields = (*self.sender(self.session()), self.hold()[1])
+        return commands.recall(*fields), ("recall", *fields)
+
+    def renew(self) -> Made:
+        session, name, request, _ = self.hold()
+        fields = (*self.sender(session), name, request, self.rng.choice(_TTLS))
+        return commands.renew_hold(*fields), ("renew", *fields)
+
+    def revoke(self) -> Made:
+        holder, name, _, token = self.hold()
+        fields = (*self.sender(self.session()), name, holder, token, self.rng.random() < 0.5)
+        return commands.revoke(*fields), ("revoke", *fields)
 
     def hold(self) -> tuple[int, str, int, int]:
         """(session, name, request, token) of a hold that is; often of one that was, or never was."""

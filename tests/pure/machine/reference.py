@@ -21,8 +21,13 @@ NEVER = (1 << 63) - 1
 Command = tuple[Any, ...]
 
 
+def _size(keys: dict[str, dict[str, Any]]) -> int:
+    return sum(len(key.encode()) + len(record["value"]) + OVERHEAD for key, record in keys.items())
+
+
 class Reference:
-    def __init__(self, limits: dict[str, int]) -> None:
+    def __init__(self, limits: dict[str, int], protocol: int = 1) -> None:
+        self.protocol = protocol
         self.index = 0
         self.time = 0
         self.limits = dict(limits)
@@ -60,7 +65,8 @@ class Reference:
         older = [number for number, found in self.sessions.items() if found["owner"] == owner]
         if older and older[0] != replaces:
             return (session, 0, (OWNER_IN_USE, older[0]))
-        if len(self.sessions) - len(older) + 1 > self.limits["sessions"]:
+        is_exempt = self.protocol >= 3 and "~" not in owner  # a member
+        if not is_exempt and len(self.sessions) - len(older) + 1 > self.limits["sessions"]:
             return (session, 0, (QUOTA, "sessions", self.limits["sessions"]))
         for number in older:
             self._end(number, lost=not gone)
@@ -175,12 +181,11 @@ class Reference:
             }
             changed.append((self.index, key, value))
         if any(op[0] == "put" for op in operations):
-            if (
-                sum(len(key.encode()) + len(r["value"]) + OVERHEAD for key, r in wanted.items())
-                > self.limits["state_bytes"]
-            ):
+            # From version 3, a map that is over its limits accepts writes that do not grow it.
+            allowed = self.keys if self.protocol >= 3 else {}
+            if _size(wanted) > max(self.limits["state_bytes"], _size(allowed)):
                 return (QUOTA, "state_bytes", self.limits["state_bytes"])
-            if len(wanted) > self.limits["keys"]:
+            if len(wanted) > max(self.limits["keys"], len(allowed)):
                 return (QUOTA, "keys", self.limits["keys"])
         self.keys = wanted
         self.changes += changed
@@ -189,7 +194,7 @@ class Reference:
     # -- locks, in a session
 
     def _acquire(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
-        """fields: name, shared, permits, priority, wait, delay, reclaim, value."""
+        """fields: name, shared, permits, priority, wait, delay, reclaim, value, and optionally ttl."""
 
         def work(found: dict[str, Any]) -> Any:
             return self.locks.acquire(self.at, self.limits, (session, sequence, found["owner"]), *fields)
@@ -224,6 +229,18 @@ class Reference:
     def _uncache(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
         """fields: name, request."""
         return self._in_session(session, sequence, low, lambda _: self.locks.uncache(self.at, session, *fields))
+
+    def _recall(self, term: int, session: int, sequence: int, low: int, name: str) -> Any:
+        return self._in_session(session, sequence, low, lambda _: self.locks.recall(self.at, name))
+
+    def _renew(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
+        """fields: name, request, ttl."""
+        return self._in_session(session, sequence, low, lambda _: self.locks.renew(self.at, session, sequence, *fields))
+
+    def _revoke(self, term: int, session: int, sequence: int, low: int, *fields: Any) -> Any:
+        """fields: name, holder, token, delivered."""
+        ttl = self.sessions.get(fields[1], {}).get("ttl", 0)
+        return self._in_session(session, sequence, low, lambda _: self.locks.revoke(self.at, ttl, *fields))
 
     # -- ends
 

@@ -17,6 +17,10 @@ NEVER = (1 << 63) - 1
 Request = dict[str, Any]
 
 
+def _id(request: Request) -> tuple[int, int]:
+    return request["session"], request["request"]
+
+
 class Locks:
     """`at` in every call: (index, cluster time) of the entry being applied."""
 
@@ -25,6 +29,7 @@ class Locks:
         #: By name: {"permits": int, "holders": [...], "queue": [...], "delays": {slot: {"x", "s", "owner"}}}.
         #: Holders stand in the order in which they were granted, the queue in the order in which it is served. "x" is
         #: the time before which nobody has the slot alone, "s" the time before which nobody shares it; 0: any time.
+        #: A holder may have the keys "cached", "revoked", and "ends", the time at which it expires.
         self.locks: dict[str, dict[str, Any]] = {}
         #: When the recall of each lock's holders with the key "cached" ends.
         self.recalls: dict[str, int] = {}
@@ -52,6 +57,7 @@ class Locks:
         delay: int,
         reclaim: bool,
         value: bytes,
+        ttl: int = 0,
     ) -> Any:
         """`who`: session, request and owner."""
         lock = self.locks.get(name, {"permits": permits, "holders": [], "queue": [], "delays": {}})
@@ -68,6 +74,7 @@ class Locks:
             "asked_at": at[1],
             "asked": at[0],
             "wait": wait,
+            "ttl": ttl,
         }
         slot = self._reclaimable(lock, who[2], at[1]) if reclaim else None
         free = self._free_slot(lock, request, at[1])
@@ -141,16 +148,49 @@ class Locks:
     def cache(self, at: tuple[int, int], session: int, name: str, request: int) -> tuple[int, ...]:
         if (hold := self._hold(name, session, request)) is None:
             return (NOT_HELD,)
-        if self.locks[name]["queue"] or name in self.recalls or self.locks[name]["permits"] != 1:
+        if self.locks[name]["queue"] or name in self.recalls or self.locks[name]["permits"] != 1 or "revoked" in hold:
             return self.cancel(at, session, name, request)
         hold["cached"] = True
+        self.events.append(("changed", name, session, request))
         return (GRANTED, hold["token"], hold["slot"])
 
     def uncache(self, at: tuple[int, int], session: int, name: str, request: int) -> tuple[int, ...]:
         if not (self._hold(name, session, request) or {}).pop("cached", False):
             return (OK, at[0], 0)
+        self.events.append(("changed", name, session, request))
         self._serve(at, name)
         return (OK, at[0], 1)
+
+    def recall(self, at: tuple[int, int], name: str) -> tuple[int, ...]:
+        cached = [hold for hold in self._holders(name) if "cached" in hold]
+        if cached and name not in self.recalls:
+            self.recalls[name] = at[1] + RECALL
+            self.events += [("changed", name, *_id(hold)) for hold in cached]
+        return (OK, at[0], 0)
+
+    def renew(
+        self, at: tuple[int, int], session: int, sequence: int, name: str, request: int, ttl: int
+    ) -> tuple[int, ...]:
+        hold = self._hold(name, session, request)
+        if hold is None or "revoked" in hold:
+            return (NOT_HELD,)
+        if sequence >= hold.get("renewal", 0):
+            hold.update(renewal=sequence, ends=at[1] + ttl)
+        return (OK, at[0], 1)
+
+    def revoke(
+        self, at: tuple[int, int], session_ttl: int, name: str, holder: int, token: int, delivered: bool
+    ) -> tuple[int, ...]:
+        """Mark holds as revoked. They keep their slots, for at most `session_ttl` after the delivery."""
+        holds = [hold for hold in self._holders(name) if hold["session"] == holder and hold["token"] == token]
+        for hold in holds:
+            if not delivered:
+                hold["revoked"] = True
+                self.events.append(("changed", name, *_id(hold)))
+                self.recall(at, name)
+            elif "revoked" in hold:
+                hold["ends"] = min(hold.get("ends", NEVER), at[1] + session_ttl)
+        return (OK, at[0], len(holds))
 
     def tick(self, at: tuple[int, int]) -> None:
         for name in sorted(self.locks):
@@ -160,9 +200,16 @@ class Locks:
                 del delays[slot]
             if over:
                 self._serve(at, name)
+            expired = [hold for hold in self._holders(name) if hold.get("ends", NEVER) <= at[1]]
+            for hold in sorted(expired, key=lambda hold: (hold["ends"], _id(hold))):
+                self._take_out(name, "holders", *_id(hold))
+                if hold["delay"]:
+                    self._close_for_a_while(self.locks[name], hold, at[1])
+                self._serve(at, name)
             if self.recalls.get(name, NEVER) <= at[1]:
                 lock = self.locks[name]
-                lock["queue"] = [waiter for waiter in lock["queue"] if waiter["wait"]]
+                for waiter in [waiter for waiter in lock["queue"] if not waiter["wait"]]:
+                    self._take_out(name, "queue", *_id(waiter))
                 for hold in lock["holders"]:
                     hold.pop("cached", None)
                 self._serve(at, name)
@@ -183,17 +230,20 @@ class Locks:
 
     def held(self, name: str, session: int, request: int, token: int) -> Request | None:
         hold = self._hold(name, session, request)
-        return hold if hold is not None and hold["token"] == token else None
+        return hold if hold is not None and hold["token"] == token and "revoked" not in hold else None
+
+    def _holders(self, name: str) -> list[Request]:
+        return self.locks[name]["holders"] if name in self.locks else []
 
     def _hold(self, name: str, session: int, request: int) -> Request | None:
-        holders = self.locks[name]["holders"] if name in self.locks else []
-        return next((hold for hold in holders if (hold["session"], hold["request"]) == (session, request)), None)
+        return next((hold for hold in self._holders(name) if _id(hold) == (session, request)), None)
 
     def next_due(self) -> int | None:
-        """When the first delay of a slot is over. Of its two times the earlier is never the one that is waited for:
+        """Return when the first hold, recall or delay ends. The earlier of a delay's two times needs no timer:
         while it lies ahead nobody shares the slot, so nobody who does can be lost and move only the other."""
         delays = [times for lock in self.locks.values() for times in lock["delays"].values()]
-        return min((max(times["x"], times["s"]) for times in delays), default=None)
+        ends = [hold["ends"] for lock in self.locks.values() for hold in lock["holders"] if "ends" in hold]
+        return min([*(max(times["x"], times["s"]) for times in delays), *ends, *self.recalls.values()], default=None)
 
     def take_events(self) -> list[tuple[str, str, int, int]]:
         events, self.events = self.events, []
@@ -211,6 +261,10 @@ class Locks:
                 "holders": [tuple(one[field] for field in holder) for one in lock["holders"]],
                 "queue": [tuple(one[field] for field in waiter) for one in lock["queue"]],
                 "delays": {slot: (times["x"], times["s"], times["owner"]) for slot, times in lock["delays"].items()},
+                "cached": {_id(hold) for hold in lock["holders"] if "cached" in hold},
+                "recall": self.recalls.get(name, 0),
+                "revoked": {_id(hold) for hold in lock["holders"] if "revoked" in hold},
+                "ends": {_id(hold): hold["ends"] for hold in lock["holders"] if "ends" in hold},
             }
             for name, lock in self.locks.items()
         }
@@ -261,7 +315,7 @@ class Locks:
             self._grant(at, name, lock["queue"].pop(0), slot)
         if any("cached" in hold for hold in lock["holders"]):
             if lock["queue"]:
-                self.recalls.setdefault(name, at[1] + RECALL)
+                self.recall(at, name)
         elif all(waiter["wait"] for waiter in lock["queue"]):
             self.recalls.pop(name, None)
         else:
@@ -285,6 +339,8 @@ class Locks:
                 "granted": at[0],
             }
         )
+        if request["ttl"]:
+            holders[-1].update(renewal=request["request"], ends=at[1] + request["ttl"])
         self.events.append(("granted", name, request["session"], request["request"]))
 
     def _token(self, generation: int) -> int:

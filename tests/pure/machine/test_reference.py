@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import hashlib
 import random
+from collections.abc import Iterable
 from typing import Any
+
+import pytest
 
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
-from machine.histories import SMALL, WIDE, Historian, limits_as_dict
+from machine.histories import SMALL, WIDE, Entry, Historian, limits_as_dict, newest_machine
+from machine.lock_view import locks_of
 from machine.reference import Reference
 from support.sample_sizes import seeds
 
@@ -38,21 +42,7 @@ def contents(machine: Machine) -> dict[str, Any]:
         "keys": {key: dict(zip(names, row[:6], strict=True)) for key, row in rows.items()},
         "sessions": sessions,
         "epoch": machine.epoch,
-        "locks": locks_of(machine),
-    }
-
-
-def locks_of(machine: Machine) -> dict[str, dict[str, Any]]:
-    """All locks, as the reference's view has them."""
-    locks = machine.locks
-    return {
-        name: {
-            "permits": locks.permits(name),
-            "holders": [hold[1:] for hold in locks.holders(name)],
-            "queue": [waiter[1:] for waiter in locks.queue(name)],
-            "delays": locks.delayed(name),
-        }
-        for name in locks.names()
+        "locks": locks_of(machine.locks),
     }
 
 
@@ -140,30 +130,33 @@ def check_inside(machine: Machine) -> None:
     assert [key for key, _ in found] == sorted(rows)
 
 
-def test_every_reply_and_every_state_is_the_references() -> None:
+@pytest.mark.parametrize("newest", [False, True])
+def test_every_reply_and_every_state_is_the_references(newest: bool) -> None:
     for seed in seeds(12):
-        compare(seed, 400, locks=1 if seed % 3 else 10)
+        print("seed", seed)
+        limits = SMALL if seed % 2 else WIDE
+        entries = Historian(random.Random(seed), limits, 1 if seed % 3 else 10, newest).entries(400)
+        compare_entries(entries, newest_machine(limits) if newest else Machine(limits))
 
 
-def compare(seed: int, count: int, locks: float) -> Machine:
-    """Run one history through both; the machine at its end."""
-    limits = SMALL if seed % 2 else WIDE
-    machine, reference = Machine(limits), Reference(limits_as_dict(limits))
+def compare_entries(entries: Iterable[Entry], machine: Machine) -> None:
+    """Apply a history to an empty machine and to the reference, and compare them after each entry."""
+    reference = Reference(limits_as_dict(machine.limits), machine.protocol)
     invariants = Invariants(reference)
     seen: list[tuple[int, str, bytes | None]] = []
-    for entry in Historian(random.Random(seed), limits, locks).entries(count):
+    for entry in entries:
         outcome = machine.apply(entry.index, entry.term, entry.time, entry.payload)
         expected = reference.apply(entry.index, entry.term, entry.time, entry.logical)
-        assert outcome == expected, f"seed {seed}, {entry}: the machine says {outcome}, the reference {expected}"
+        assert outcome == expected, f"{entry}: the machine says {outcome}, the reference {expected}"
         invariants.check()
-        assert contents(machine) == expected_contents(reference), f"seed {seed}, {entry}"
-        assert machine.next_due() == reference.next_due(), f"seed {seed}, {entry}"
+        assert contents(machine) == expected_contents(reference), entry
+        assert machine.next_due() == reference.next_due(), entry
         for kind, _, session, request in reference.locks.events:
             if kind == "gone":
                 assert machine.locks.hold(session, request) is None
                 assert machine.locks.waiting(session, request) is None
         events = [(kind.lower(), *rest) for kind, *rest in machine.take_lock_events()]
-        assert sorted(events) == sorted(reference.locks.take_events()), f"seed {seed}, {entry}"
+        assert sorted(events) == sorted(reference.locks.take_events()), entry
         changes = machine.take_changes()
         assert not any(change.resync for change in changes)
         seen += [(c.revision, c.key, None if c.record is None else c.record.value) for c in changes]
@@ -174,7 +167,6 @@ def compare(seed: int, count: int, locks: float) -> Machine:
     since = machine.changes_since(0)
     assert since is not None
     assert [(c.revision, c.key, None if c.record is None else c.record.value) for c in since] == reference.changes
-    return machine
 
 
 def test_a_snapshot_anywhere_and_the_rest_is_the_same_as_everything() -> None:

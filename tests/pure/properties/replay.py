@@ -27,8 +27,10 @@ def bare_coord(package: str) -> None:
 def account(entries: Entries, cut_after: int) -> dict[str, Any]:
     """Everything that must be the same everywhere. A second machine goes on from a snapshot cut after `cut_after`."""
     from coord._consensus.machine.state_machine import Machine
+    from coord._consensus.wire.version import NEWEST
 
     machine, other = Machine(), Machine()
+    machine.protocol = other.protocol = NEWEST
     replies, changes = [], hashlib.sha256()
     hashes = hashlib.sha256()
     for number, entry in enumerate(entries):

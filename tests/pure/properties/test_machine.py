@@ -14,8 +14,7 @@ from hypothesis import strategies as st
 
 from coord._consensus.machine import command_checks, commands
 from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.state_machine import Machine
-from machine.histories import Historian
+from machine.histories import Historian, newest_machine
 from properties.replay import Entries, account
 
 MAX = (1 << 63) - 1
@@ -32,16 +31,17 @@ fields = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=2), inner, max_size=2),
     max_leaves=12,
 )
-operations = st.sampled_from([0, 1, 2, 3, 4, 5, 16, 32, 33, 34, 48, 127, -1, MAX])
+operations = st.sampled_from([0, 1, 2, 3, 4, 5, 16, 32, 33, 34, 48, 55, 56, 57, 58, 127, -1, MAX])
 shaped = st.tuples(operations, st.lists(fields, max_size=8)).map(lambda made: msgpack.packb([made[0], *made[1]]))
 
 
 @st.composite
 def histories(draw: st.DrawFn) -> Entries:
     """What careless members commit, with bytes of all kinds in place of some commands, and clocks that leap."""
+    rng = random.Random(draw(st.integers(0, 1 << 32)))
+    historian = Historian(rng, locks=draw(st.sampled_from([1, 10])), newest=draw(st.booleans()))
     entries = [
-        (entry.index, entry.term, entry.time, entry.payload)
-        for entry in Historian(random.Random(draw(st.integers(0, 1 << 32)))).entries(draw(st.integers(1, 80)))
+        (entry.index, entry.term, entry.time, entry.payload) for entry in historian.entries(draw(st.integers(1, 80)))
     ]
     for _ in range(draw(st.integers(0, 12))):
         at = draw(st.integers(0, len(entries) - 1))
@@ -77,13 +77,13 @@ def test_a_snapshot_anywhere_in_any_history_changes_nothing(entries: Entries, da
 @settings.get_profile("properties")
 @given(before=histories(), hostile=shaped | st.binary(max_size=60))
 def test_what_is_no_command_changes_nothing_but_the_index(before: Entries, hostile: bytes) -> None:
-    machine, twin = Machine(), Machine()
+    machine, twin = newest_machine(), newest_machine()
     for entry in before:
         machine.apply(*entry)
         twin.apply(*entry)
     index, term, time = machine.applied_index + 1, before[-1][1], machine.time
     try:
-        command_checks.decode(hostile)
+        command_checks.decode(hostile, machine.protocol)
     except commands.BadCommand:
         machine.apply(index, term, time, hostile)
         twin.skip(index, time)

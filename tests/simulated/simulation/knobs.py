@@ -126,6 +126,8 @@ class Knobs:
     lock_delay: float = 0.0
     #: The share of lock requests that use the cache.
     cached_locks: float = 0.0
+    #: An operator revokes a hold, or recalls a cached one. Holders then also call `check(min_remaining=...)`.
+    revoke_every: float = NEVER
     #: The acknowledgement of a renewal is held up, for up to one and a half times as long as a session lasts.
     acknowledgements_late: float = 0.0
 
@@ -268,6 +270,7 @@ def draw(seed: int) -> Knobs:
         lock_think=one_of("lock think", 0.02, 0.2, 0.5),
         lock_hold=one_of("lock hold", 0.02, 0.2, 1),
         cached_locks=one_of("cached locks", 0, 0.5, 0.9),
+        revoke_every=one_of("revocations", NEVER, 0.3, 1.5),
         lock_delay=one_of("lock delay", 0, 1, 4) * pace,
         acknowledgements_late=one_of("late acknowledgements", 0, 0, 0, 0.3, 0.9),
     )

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
+from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, REVOKED, SUSPENDED, VALID, Lease
 from coord._client.lock_cache import IDLE_SECONDS
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine import replies
@@ -80,6 +80,13 @@ class Asked:
         else:
             self._post(partial(requests.acquire, self.request))
 
+    def check(self, min_remaining: float) -> None:
+        """As `Hold.check`."""
+        lease, now = self.request.lease, self.process.local()
+        if lease is not None and self.believes() and lease.remaining(now) >= min_remaining:
+            self.request.promise(now + min_remaining)
+            self._leases.promised[self] = max(now + min_remaining, self._leases.promised.get(self, now))
+
     def give_up(self) -> bool:
         """The caller's time is up. False: it was told meanwhile."""
         if not self.request.give_up():
@@ -144,9 +151,10 @@ class Asked:
         leases.require(self.ended != LOST, f"L6: loses {self} a second time", self)
         leases.require(not self._leaves, f"L6: loses {self}, which is being released or was given up", self)
         lease = request.lease
-        leases.require(
-            lease is None or bool(lease.ended) or not leases.holds(self), f"L6: loses {self}, and still has it", self
-        )
+        if reason == REVOKED:
+            leases.require((request.session, request.id) in leases.revoked, f"L9: {self} was never revoked", self)
+        elif lease is not None and not lease.ended:
+            leases.require(not leases.holds(self), f"L6: loses {self}, and still has it", self)
         if not self.ended:
             self._end(LOST)
             self._lost(self, reason)
@@ -154,6 +162,9 @@ class Asked:
     def _end(self, how: str) -> None:
         self.ended = self.ended or how
         self._leases.believers.pop(self, None)
+        if self.ended != LOST:
+            self.request.promises.clear()
+            self._leases.promised.pop(self, None)
 
 
 class Leases:
@@ -162,6 +173,10 @@ class Leases:
         self._truth = truth
         #: All that callers rely on, if their lease stands.
         self.believers: dict[Asked, None] = {}
+        #: Until when each caller relies on a `check`, by its own clock, even if the hold is revoked.
+        self.promised: dict[Asked, float] = {}
+        #: (session, request) of every hold that was ever revoked.
+        self.revoked: set[tuple[int, int]] = set()
         #: What each process was last told of which lease.
         self._states: dict[SimProcess, tuple[Lease, str]] = {}
         #: Of each process: which session's lease was confirmed, and by a renewal sent when.
@@ -219,6 +234,14 @@ class Leases:
             if (asked.request.session, asked.request.id) == (session, request):
                 self.require(not asked.believes(), f"L3: believes that it has {asked}, which is gone", asked)
 
+    def check_promises(self, session: int, request: int, *, by_clock: bool) -> None:
+        """L9: a hold outlasts every `check` that its caller passed. `S4` covers a hold that ends with its session."""
+        for asked in [one for one in self.promised if (one.request.session, one.request.id) == (session, request)]:
+            until = self.promised.pop(asked)
+            if not asked.process.dead and (not by_clock or (self._even and not self._sim.jumped_at)):
+                early = until - asked.process.local()
+                self.require(early <= 0, f"L9: {asked} ends {early:.3f} s before the promised time", asked)
+
     # -----------------------------------------------------------------------------------------------------------------
     # What members say.
 
@@ -266,6 +289,8 @@ class Leases:
         session = asked.request.session
         if isinstance(reply, Exception) or (asked.uses_cache and reply[0] == replies.GRANTED):
             return
+        if reply[0] == replies.NOT_HELD and (session, asked.request.id) in self.revoked:
+            return  # the acknowledgement of the revocation may still be in flight
         hold = self._truth.machine.locks.hold(session, asked.request.id)
         self.require(hold is None, f"L5: is told that {asked} is released: {reply}; and it has {hold}", asked)
         if reply[0] == replies.NOT_HELD:
@@ -316,7 +341,13 @@ class Leases:
         replica = process.replica
         for name, hold in replica.requests.cache.holds.items():
             self._truth.require(replica.now < hold.used_at + 2 * IDLE_SECONDS, f"L8: {name} stays cached", process)
+        for asked in self.believers if self.revoked else ():
+            if asked.process is process and replica.machine.locks.is_revoked(asked.request.session, asked.request.id):
+                self.require(not asked.believes(), f"L9: still uses {asked} after applying its revocation", asked)
         lease = replica.own.lease
+        if not lease.ended and any(id[0] == lease.session for id in replica.machine.locks.ttls.undelivered):
+            # Without an answer, the whole session would expire.
+            self._truth.require(len(replica.numbering) > 0, "L9: does not answer a revocation", process)
         confirmed = lease.session, lease.confirmed_at
         if self._confirmed.get(process.name) == confirmed:
             return

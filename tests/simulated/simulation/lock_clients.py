@@ -9,13 +9,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coord._client.lock_request import GRANTED
+from coord._client.lock_request import GRANTED, ignore
 from coord._consensus.machine import commands
 from coord._consensus.machine.replies import GRANTED as GRANTED_REPLY
 from coord._consensus.raft.roles import LEADER
+from coord._consensus.wire.version import active
 from coord.errors import QuotaExceeded
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
+from simulation.knobs import NEVER
 from simulation.leases import Asked
 
 if TYPE_CHECKING:
@@ -35,10 +37,30 @@ class LockClients:
     def __init__(self, sim: GroupSimulation) -> None:
         self._sim = sim
         self._clients = [LockClient(sim, number) for number in range(sim.knobs.lock_clients)]
+        self._rng = stream(sim.seed, "revocations")
 
     def begin(self) -> None:
         for client in self._clients:
             client.rest()
+        if self._clients and self._sim.knobs.revoke_every < NEVER:
+            self._revoke()
+
+    def _revoke(self) -> None:
+        """Revoke or recall a hold through any member, whose copy of the lock table may be stale."""
+        sim, rng = self._sim, self._rng
+        if sim.calm:
+            return
+        sim.timeline.after(rng.expovariate(1 / sim.knobs.revoke_every), self._revoke)
+        process = sim.live_process(rng.choice(sim.names))
+        if process is None or process.paused_until > sim.timeline.now or process.failure is not None:
+            return
+        holds = process.replica.machine.locks.holders(f"l{rng.randrange(sim.knobs.locks)}")
+        if holds and active("revocation", process.replica.protocol_version):
+            hold = rng.choice(holds)
+            if rng.random() < 0.1:
+                process.propose(commands.recall, (hold.name,), ignore)
+            else:
+                process.propose(commands.revoke, (hold.name, hold.session, hold.token), ignore)
 
     def died(self, process: SimProcess) -> None:
         for client in self._clients:
@@ -69,6 +91,7 @@ class LockClient:
         self._sim = sim
         self._rng = stream(sim.seed, "lock client", number)
         self._cache_rng = stream(sim.seed, "lock cache", number)
+        self._check_rng = stream(sim.seed, "lock check", number)
         self._process: SimProcess | None = None
         #: Its one request, until all is done that it leads to.
         self.asked: Asked | None = None
@@ -171,6 +194,8 @@ class LockClient:
 
     def _go_on(self, asked: Asked) -> None:
         sim = self._sim
+        if sim.knobs.revoke_every < NEVER and not sim.calm and self._check_rng.random() < 0.4:
+            asked.check(self._check_rng.random() * sim.options[asked.process.name].lease)
         pause = 0.01 if sim.calm else self._rng.expovariate(1 / sim.knobs.lock_hold)
         sim.timeline.after(pause, self._use, asked)
 

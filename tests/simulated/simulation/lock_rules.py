@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 _OPEN, _TICK, _EPOCH, _TRANSACTION = 1, 3, 6, 34
 _ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE = 48, 49, 50, 51, 52
-_CACHE = 55
-_OF_LOCKS = frozenset((_ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE, _CACHE))
+_CACHE, _REVOKE = 55, 58
+_OF_LOCKS = frozenset((_ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE, _CACHE, _REVOKE))
 _COMPARE_HOLD = 2
 _RECALL_NANOSECONDS = 1_000_000_000
 _OK, _CONFLICT, _HOLD_GONE = 0, 4, 15
@@ -55,6 +55,8 @@ class LockRules:
         self._cancelled: set[RequestId] = set()
         #: Non-blocking requests, which may wait for a recall.
         self._attempts: set[RequestId] = set()
+        #: The cluster time from which a revoked hold may expire, once its holder has reported the delivery.
+        self._expires: dict[RequestId, int] = {}
         #: The token of the newest write that was made under each lock.
         self._fenced: dict[str, int] = {}
         truth.on_entry.append(self._on_entry)
@@ -107,6 +109,8 @@ class LockRules:
             after.closed = {slot: closed for slot, closed in before.closed.items() if max(closed[:2]) > now}
         if command[0] == _CANCEL and outcome[2][0] == _OK:
             self._cancelled.add((command[1], command[5]))
+        if command[0] == _REVOKE and outcome[2][:2] == (_OK, index):
+            self._revoked(before, *command[5:])
         if command[0] == _ACQUIRE and not command[8]:
             self._attempts.add(command[1:3])
         if command[0] == _TICK:
@@ -116,6 +120,8 @@ class LockRules:
         ours = command[0] in _OF_LOCKS and command[4] == name
         for id in before.holds.keys() - holds.keys():
             self._removed(before.holds[id], index, batch, command, over)
+            if command[0] == _TICK:
+                self._close_slot(after, before.holds[id])
         self._in_order(name, before, after, index, command if ours else (0,), outcome, over)
         for id, hold in holds.items():
             earlier = before.holds.get(id)
@@ -132,8 +138,18 @@ class LockRules:
             if locks.permits(name):
                 self._fail(f"L5: nobody holds {name}, waits for it or keeps it closed, and it is there", index)
 
+    def _revoked(self, lock: Shadow, holder: int, token: int, delivered: bool) -> None:
+        machine = self._truth.machine
+        for id, hold in lock.holds.items():
+            if (hold.session, hold.token) != (holder, token):
+                continue
+            if not delivered:
+                self._sim.leases.revoked.add(id)
+            elif id in self._sim.leases.revoked:
+                self._expires.setdefault(id, machine.time + machine.sessions[holder].ttl)
+
     def _removed(self, hold: HoldRecord, index: int, batch: Batch, command: tuple[Any, ...], over: set[int]) -> None:
-        """Only its own release, with its token; its own cancelling; or the end of its session."""
+        """Only its own release, with its token; its own cancelling; a delivered revocation; or its session's end."""
         id = (hold.session, hold.request)
         released = command[0] == _RELEASE and (command[1], *command[4:7]) == (
             hold.session,
@@ -142,8 +158,11 @@ class LockRules:
             hold.token,
         )
         cancelled = command[0] in (_CANCEL, _CACHE) and (command[1], command[5]) == id
-        if not (released or cancelled or hold.session in over):
+        expired = command[0] == _TICK and self._expires.get(id, math.inf) <= self._truth.machine.time
+        if not (released or cancelled or expired or hold.session in over):
             self._fail(f"L1: {hold} is taken from its holder", index)
+        if hold.session not in over:
+            self._sim.leases.check_promises(*id, by_clock=expired)
         self._sim.leases.hold_gone(*id, batch.term, by_session=hold.session in over)
 
     def _granted_now(
@@ -292,16 +311,18 @@ class LockRules:
         """A session ended: what it held stays closed, unless it was closed in order or its process is known to be
         dead."""
         orderly = how == "closed" or (how == "superseded" and command[0] == _OPEN and command[6])
-        now = self._truth.machine.time
         for lock in self._locks.values():
             for hold in lock.holds.values():
-                if hold.session != session or orderly or not hold.delay:
-                    continue
-                self._truth.note("lock closed for a while")
-                not_before, not_before_shared, _ = lock.closed.get(hold.slot, (0, 0, ""))
-                until = now + hold.delay
-                shared = not_before_shared if hold.shared else max(not_before_shared, until)
-                lock.closed[hold.slot] = max(not_before, until), shared, hold.owner
+                if hold.session == session and not orderly:
+                    self._close_slot(lock, hold)
+
+    def _close_slot(self, lock: Shadow, hold: HoldRecord) -> None:
+        if hold.delay:
+            self._truth.note("lock closed for a while")
+            not_before, not_before_shared, _ = lock.closed.get(hold.slot, (0, 0, ""))
+            until = self._truth.machine.time + hold.delay
+            shared = not_before_shared if hold.shared else max(not_before_shared, until)
+            lock.closed[hold.slot] = max(not_before, until), shared, hold.owner
 
     # -----------------------------------------------------------------------------------------------------------------
     # What is written under a lock.
@@ -317,7 +338,7 @@ class LockRules:
             session, request, token = rest
             lock = self._locks.get(name)
             hold = lock.holds.get((session, request)) if lock is not None else None
-            stands = hold is not None and hold.token == token
+            stands = hold is not None and hold.token == token and (session, request) not in self._sim.leases.revoked
             if reply == _HOLD_GONE and stands and outcome[2][1] == name:
                 self._fail(f"L4: {hold} is said to be gone", index)
             if reply != _OK:

@@ -10,6 +10,7 @@ from coord._client.lock_cache import LockCache
 from coord._client.lock_requests import LockRequests
 from coord._client.session import OwnSession
 from coord._consensus.machine import lock_commands
+from coord._consensus.machine.hold_ttls import HoldTtls
 from coord._consensus.machine.lock_table import LockRecord, LockTable
 from coord._consensus.machine.state_machine import Machine
 from coord._member.applier import Applier
@@ -25,6 +26,7 @@ from simulation.mutation import (
     locks_in_snapshots,
     mutant,
     old_leaders_and_locks,
+    revoked_locks,
     semaphores,
 )
 from simulation.scenarios_locks import (
@@ -396,7 +398,7 @@ FOUND_HERE = [
     mutant(
         "a hold that was given up with its lease stays the group's",
         "found here",
-        (LockRequests, "_lose", "elif reason in (LAPSED, REVOKED):", "elif reason == REVOKED:"),
+        (LockRequests, "_lose", "elif reason == LAPSED:", "elif False:"),
         scenario=a_session_that_was_given_up_comes_back,
     ),
     mutant(
@@ -444,4 +446,24 @@ CACHE = [
     }.items()
 ]
 
-LOCKS = [*LEASES, *GRANTS, *TOKENS, *DELAYS, *CALLERS, *CACHE, *FOUND_HERE]
+REVOCATION = [
+    mutant(f"a revocation {name}", "rule", edit, profile=revoked_locks)
+    for name, edit in {
+        "ignores a promise": (LockRequests, "_acknowledge_revocation", "request.is_promised(self._context.now)", "0"),
+        "waits for one heartbeat only": (LockRequests, "housekeep", "request.is_promised(self._context.now)", "0"),
+        "is never acknowledged": (LockRequests, "_on_revoked", "self._acknowledge_revocation(request)", "pass"),
+        "is not reported as delivered": (
+            LockRequests,
+            "_acknowledge_revocation",
+            "self._submit(request, commands.revoke, delivery, ignore)",
+            "pass",
+        ),
+        "is ignored by the holder": (LockRequests, "_refresh", "self._on_revoked(request)", "pass"),
+        "does not notify the holder": (lock_commands, "revoke", "table.replace_hold(lock, hold)", "pass"),
+        "leaves a cached hold reusable": (lock_commands, "revoke", "table.recall(lock, now)", "pass"),
+        "does not fence writes": (LockTable, "is_held", " and not self.is_revoked(session, request)", ""),
+        "frees the lock at its delivery": (HoldTtls, "deliver", "now + ttl.length", "now"),
+    }.items()
+]
+
+LOCKS = [*LEASES, *GRANTS, *TOKENS, *DELAYS, *CALLERS, *CACHE, *REVOCATION, *FOUND_HERE]

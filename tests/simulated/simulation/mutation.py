@@ -65,7 +65,7 @@ class Mutant:
 
     def knobs_of(self, seed: int) -> Knobs:
         knobs = draw(seed)
-        knobs.registers, knobs.cached_locks = False, 0.0  # they have mutants of their own
+        knobs.registers, knobs.cached_locks, knobs.revoke_every = False, 0.0, NEVER  # they have mutants of their own
         # Load hides bugs that show only in an idle group. Profiles that need these two enable them.
         knobs.steady_load, knobs.reset_every = False, NEVER
         del knobs.options["snapshot_bytes"]  # each simulation chooses how often it takes snapshots
@@ -381,6 +381,12 @@ def cached_locks(knobs: Knobs) -> None:
     held_locks(knobs)
     knobs.lock_clients, knobs.lock_hold, knobs.cached_locks = 2, 0.02, 0.9
     knobs.pause_every, knobs.chaos = 0.7, 20.0
+
+
+def revoked_locks(knobs: Knobs) -> None:
+    """An operator keeps revoking holds, some of which are cached."""
+    held_locks(knobs)
+    knobs.revoke_every, knobs.cached_locks, knobs.lock_hold = 0.2, 0.3, 0.1
 
 
 def delayed_locks(knobs: Knobs) -> None:

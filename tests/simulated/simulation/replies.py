@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.raft.batch import Batch
 from coord.testing.process import SimProcess
+from machine.lock_view import locks_of
 from machine.reference import Reference
 from simulation.truth import Truth
 
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 #: The commands of locks, by number.
-_OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade", 55: "cache", 56: "uncache"}
+_OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade"}
+_OF_LOCKS |= {55: "cache", 56: "uncache", 57: "recall", 58: "revoke"}
 _OK, _SESSION_ENDED, _STALE = 0, 2, 3
 
 
@@ -47,6 +48,7 @@ class Replies:
         command = msgpack.unpackb(payload, use_list=False)
         told = as_told(command)
         model = self._model
+        model.protocol = self._truth.machine.protocol
         model.time = max(model.time, self._truth.machine.time)
         expected = model.apply(index, batch.term, batch.time, told) if told else None
         if outcome != expected:
@@ -104,19 +106,6 @@ class Replies:
         found, expected = (machine.epoch, locks_of(machine.locks)), (model.epoch, model.view())
         if found != expected:
             self._truth.fail(f"M1: epoch and locks {when} are {found}; the model says {expected}")
-
-
-def locks_of(table: LockTable) -> dict[str, dict[str, Any]]:
-    """All locks, as the model's view has them."""
-    return {
-        name: {
-            "permits": table.permits(name),
-            "holders": [hold[1:] for hold in table.holders(name)],
-            "queue": [waiting[1:] for waiting in table.queue(name)],
-            "delays": table.delayed(name),
-        }
-        for name in table.names()
-    }
 
 
 def as_told(command: tuple[Any, ...]) -> tuple[Any, ...] | None:

@@ -10,7 +10,7 @@ import faulthandler
 import pytest
 
 from simulation.case import Case, kind_of, read_case
-from simulation.knobs import draw
+from simulation.knobs import NEVER, draw
 from simulation.mutants import MUTANTS, applied
 from simulation.probes import PROBES, watched
 from simulation.run import Totals, run_chunk
@@ -34,7 +34,9 @@ _RARE = {
     "lock downgraded",
     "lock granted",
     "lock handed to a successor",
+    "lock lost: revoked",
     "lock shared",
+    "lock taken from the cache",
     "misdirected",
     "progress under steady load",
     "read answered by its leader",
@@ -89,7 +91,7 @@ _REGRESSION_SEEDS = {
 
 @pytest.mark.parametrize("seed", _REGRESSION_SEEDS.values(), ids=_REGRESSION_SEEDS)
 def test_a_seed_that_once_failed(seed: int) -> None:
-    Case(seed).run()
+    Case(seed).with_change("revoke_every", NEVER).run()  # revocations would change the history that failed
 
 
 def test_the_simulations_cover_rare_events() -> None:

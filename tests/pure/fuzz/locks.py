@@ -1,0 +1,25 @@
+"""Target `locks`: the state machine agrees with the reference model, including on TTLs, cached locks and revocations.
+
+The bytes make the choices of a random history, which consists mostly of lock commands.
+"""
+
+from __future__ import annotations
+
+import random
+from itertools import takewhile
+
+from fuzz.chooser import Chooser
+from machine.histories import Historian, newest_machine
+from machine.test_reference import compare_entries
+
+_ENTRIES_MAX = 120
+
+
+def seeds() -> list[bytes]:
+    return [random.Random(seed).randbytes(2000) for seed in range(8)]
+
+
+def run(data: bytes) -> None:
+    chooser = Chooser(data)
+    entries = Historian(chooser, locks=10, newest=True).entries(_ENTRIES_MAX)
+    compare_entries(takewhile(lambda entry: chooser.left >= 0, entries), newest_machine())

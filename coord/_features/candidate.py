@@ -30,6 +30,7 @@ from coord._features.lock import ELECTION, lock_delay
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, name_of
 from coord._platform.green_threads import is_gevent_patched
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, needs_caller
 from coord.errors import CoordError, Moved, Unavailable
 
@@ -110,12 +111,12 @@ class Candidate:
         self._loop: Loop | None = None
         #: Guards all attributes below. The loop's thread makes the decisions, while other threads make requests and
         #: wait.
-        self.condition = threading.Condition()
+        self.condition = InterruptSafeCondition()
         #: The callback that the session calls when its lease changes.
         self._watcher = partial(self._run_locked, self._lease_changed)
         self.wanted = False
-        #: A thread is in `run` or `lead`.
-        self.occupied = False
+        #: Identifies the call of `run` or `lead` that is in progress, if any.
+        self.occupied: object = None
         self.term: Term | None = None
         #: The candidate is backing off before it campaigns again.
         self._backing_off = False
@@ -268,10 +269,14 @@ class Candidate:
     def leave_body(self, loop: Loop, term: Term) -> None:
         """Record that the body of `run` or `lead` has ended. Idempotent."""
         with self.condition:
-            if term.body is None:
-                return
             term.body = None
-        loop.post(partial(self._run_locked, self._task_done, term))
+        if term.counts_body:
+            loop.post(partial(self._run_locked, self._body_done, term))
+
+    def _body_done(self, term: Term) -> None:
+        if term.counts_body:
+            term.counts_body = False
+            self._task_done(term)
 
     def end_term_soon(self, loop: Loop, term: Term) -> None:
         """Mark the term as stopping now, and ask the background loop to end it.

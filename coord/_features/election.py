@@ -7,8 +7,7 @@ An election is an exclusive lock. This code runs on callers' threads, which reco
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
@@ -33,6 +32,7 @@ from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
 from coord._platform.logs import Log
 from coord._platform.scopes import Scope
+from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import copy_error
 from coord.errors import (
     AlreadyHeld,
@@ -198,18 +198,15 @@ class Election:
         """
         check_sync(fn, "Election.run")
         self._caller.await_start(-1)
-        loop = self._occupy()
-        try:
+        with self._occupy() as loop:
             while (term := self._await_term(loop, FOREVER)) is not None:
                 again, result = self._serve(loop, term, fn, args, kwargs)
                 if not again:
                     return result
             return None
-        finally:
-            self._vacate(loop)
 
-    @contextmanager
-    def lead(self, timeout: float | None = -1) -> Iterator[Leadership]:
+    @contextmanager_with_backstop
+    def lead(self, timeout: float | None = -1) -> Generator[Leadership, None, None]:
         """Return a context manager that waits to be elected on entry, and resigns on exit.
 
         Use it as `with election.lead() as leadership`.
@@ -223,8 +220,7 @@ class Election:
         started, left = self._caller.try_start(seconds) if seconds else (True, 0.0)
         if not started:
             raise LockTimeout(f"election {self.name!r} was not won in time. {self._caller.still_starting()}")
-        loop = self._occupy()
-        try:
+        with self._occupy() as loop:
             term = self._await_term(loop, left or 0.0)
             if term is None:
                 raise self._not_elected(seconds)
@@ -243,8 +239,6 @@ class Election:
                 self._candidate.leave_body(loop, term)
             if lost is not None:
                 raise lost
-        finally:
-            self._vacate(loop)
 
     # ----------------------------------------------------------------------------------------------------------------
     # The current leader.
@@ -293,29 +287,38 @@ class Election:
         if self._closed or self._closed_by_stop:
             raise ClosedError(f"This candidate for election {self.name!r} was closed. Create a new candidate.")
 
-    def _occupy(self) -> Loop:
-        loop = self._caller.running_loop()
+    @contextmanager_with_backstop
+    def _occupy(self) -> Generator[Loop, None, None]:
+        """Campaign for one call of `run` or `lead`, and resign when that call ends for any reason."""
+        loop, candidate, call = self._caller.running_loop(), self._candidate, object()
         loop.check()
-        with self._candidate.condition:
-            self._check_open()
-            if self._candidate.occupied:
-                raise AlreadyHeld(
-                    f"This candidate for election {self.name!r} is already in run() or lead(). Use another candidate."
-                )
-            self._candidate.occupied = True
-            self._candidate.want()
-        self._candidate.attach(loop)
-        return loop
+        try:
+            try:
+                with candidate.condition:
+                    self._check_open()
+                    if candidate.occupied:
+                        raise AlreadyHeld(
+                            f"This candidate for election {self.name!r} is already in run() or lead(). Use another "
+                            "candidate."
+                        )
+                    candidate.occupied = call
+                    candidate.want()
+                candidate.attach(loop)
+                yield loop
+            finally:
+                self._vacate(loop, call)
+        except BaseException:
+            self._vacate(loop, call)  # a signal handler may have interrupted the first attempt
+            raise
 
-    def _vacate(self, loop: Loop) -> None:
-        """Resign and clean up when `run` or `lead` ends for any reason."""
+    def _vacate(self, loop: Loop, call: object) -> None:
+        """Resign if `call` occupies the candidate. Idempotent."""
         candidate = self._candidate
-        with candidate.condition:
-            candidate.occupied = False
-            term = candidate.term
-        if term is not None:
-            candidate.leave_body(loop, term)
-        candidate.begin_resignation(RESIGNED, "")
+        if candidate.occupied is call:
+            if (term := candidate.term) is not None:
+                candidate.leave_body(loop, term)
+            candidate.begin_resignation(RESIGNED, "")
+            candidate.occupied = None
 
     def _await_term(self, loop: Loop, seconds: float) -> Term | None:
         """Wait until this candidate is elected, and return its term. Return None on timeout or after a resignation.
@@ -344,8 +347,8 @@ class Election:
             term = candidate.term
             if not candidate.wanted or term is None:
                 return None
-            term.tasks += 1
-            term.body = Scope(sys._getframe(1))
+            # A signal handler cannot run between these stores.
+            term.body, term.counts_body, term.tasks = Scope(sys._getframe(1)), True, term.tasks + 1
             return term
 
     def _not_elected(self, seconds: float) -> CoordError:

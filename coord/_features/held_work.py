@@ -7,8 +7,8 @@ need no such check, because they are cancelled.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Generator
+from contextlib import closing
 from contextvars import ContextVar
 from dataclasses import dataclass
 
@@ -16,6 +16,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._features.calls.steps import Steps, WaitStep
 from coord._features.hold import Hold, why_not_held
 from coord._platform.clock import clock
+from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import Waiter
 
 #: Seconds between two checks during a wait. A `Waiter` accepts a single response, so a loss cannot wake it.
@@ -37,16 +38,16 @@ class _Work:
 _enclosing: ContextVar[tuple[_Work, ...]] = ContextVar("coord.held_work", default=())
 
 
-@contextmanager
-def working_under(hold: Hold, *, is_job: bool = False) -> Iterator[None]:
+@contextmanager_with_backstop
+def working_under(hold: Hold, *, is_job: bool = False) -> Generator[None, None, None]:
     """Make the block's lock waits raise the error of `hold` when it is lost.
 
     is_job: also reject acquisitions that start after the loss. Other functions may need a lock for their cleanup.
     """
     work = _Work(hold, is_job, os.getpid())
-    _enclosing.set((*_enclosing.get(), work))
     is_cancelled = False
     try:
+        _enclosing.set((*_enclosing.get(), work))
         yield
     except BaseException:
         is_cancelled = hold.lost.is_set()

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
 from inspect import isawaitable
-from types import TracebackType
+from types import SimpleNamespace, TracebackType
 from typing import Any, TypeVar
 
 from coord._features import election as elections
@@ -21,7 +21,9 @@ from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, may_work
 from coord._platform.callbacks import check_callable, check_result, name_of
-from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop
+from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
+from coord._platform.scopes import calling_frame
+from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import Cancellation, waiting_for_task
 from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withdrawal
 from coord.aio.callbacks import block_on
@@ -189,7 +191,8 @@ class Lead:
     async def __aenter__(self) -> Leadership:
         self._bridge.callbacks.bind()
         elected, campaign = TaskWaiter(), Cancellation()
-        self._left = threading.Event()
+        self._left, self._was_elected = threading.Event(), False
+        attach(self, calling_frame(), SimpleNamespace(abandon=partial(self._abandon, campaign)))
         self._served = spawn(partial(self._serve, campaign, elected, self._left, asyncio.get_running_loop()))
         try:
             await elected.wait(float("inf"))
@@ -202,15 +205,14 @@ class Lead:
         leadership: Leadership | Exception = elected.answer
         if isinstance(leadership, Exception):
             raise leadership
-        self._interruption, self._was_elected = Interruption(leadership.stopping), True
+        self._interruption, self._was_elected = Interruption(), True
+        when_set(leadership.stopping, self._interruption.interrupt)
         if not may_work(leadership):
             await self.__aexit__(None, None, None)
             raise LeadershipLost(f"The term in election {self._election.name!r} ended before its work could start.")
         return leadership
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def _exit(self, block: object, caller: object, error: BaseException | None) -> None:
         interrupted = self._interruption.end(error)
         self._was_resigned = not elections.is_campaigning(self._election)
         self._left.set()
@@ -225,6 +227,19 @@ class Lead:
             raise LeadershipLost(
                 f"The leader of election {self._election.name!r} resigned while its work was still running."
             )
+
+    @with_backstop(_exit)
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._exit(None, None, error)
+
+    def _abandon(self, campaign: Cancellation) -> None:
+        if not self._left.is_set():
+            if self._was_elected:
+                self._interruption.end(None)
+            self._left.set()
+            campaign.cancel()
 
     def _serve(
         self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event, loop: asyncio.AbstractEventLoop

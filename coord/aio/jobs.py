@@ -6,6 +6,7 @@ writes the job's records.
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 import threading
 import weakref
@@ -27,8 +28,6 @@ from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 
 if TYPE_CHECKING:
-    import asyncio
-
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
 
@@ -131,23 +130,29 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     task = weakref.ref(this_task())
     run.check_not_inside(task, job.timeout)
     lock = job.lock(run)
-    hold = await acquire(bridge, lock, True, job.timeout)
-    if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
-        hold = await acquire(bridge, lock, True, grace)
-    if hold is None:
-        run.check_gate()
-        return job.report(run)
     try:
+        hold = await acquire(bridge, lock, True, job.timeout)
+        if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
+            hold = await acquire(bridge, lock, True, grace)
+        if hold is None:
+            run.check_gate()
+            return job.report(run)
         run.enter(hold, task)
-        result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
-    except GeneratorExit:
-        # The task is being garbage-collected, because its event loop was closed without cancelling it.
-        run.abandon()
+        try:
+            result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
+        except GeneratorExit:
+            # The task is being garbage-collected, because its event loop was closed without cancelling it.
+            run.abandon()
+            raise
+        except BaseException as error:
+            await _finish(run, error)
+            raise
+        await _finish(run, None)
+    except (asyncio.CancelledError, GeneratorExit):
+        raise  # `finish` may still need the hold
+    except BaseException:
+        run.clean_up(lock)
         raise
-    except BaseException as error:
-        await _finish(run, error)
-        raise
-    await _finish(run, None)
     return job.report(run, result)
 
 

@@ -22,7 +22,7 @@ from coord._features.jobs.recorder import RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
 from coord._features.jobs.stacks import stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, gate_notice
+from coord._features.lock import Lock, abandon, gate_notice
 from coord._platform.logs import Log
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord.errors import (
@@ -159,7 +159,7 @@ class JobInvocation:
     def enter(self, hold: Hold, owner: object) -> None:
         """Take ownership of `hold`, and make `stop` wait for this run. Raises ClosedError during shutdown.
 
-        Never blocks. Call `finish` or `abandon` afterwards, even after an exception. `owner` is the thread or task that
+        Never blocks. Call `finish`, `abandon` or `clean_up` afterwards in any case. `owner` is the thread or task that
         runs the function.
         """
         self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
@@ -168,7 +168,7 @@ class JobInvocation:
             if self._jobs.stopping:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
-            self._jobs.threads.append(self._thread)
+            self._jobs.threads[self] = self._thread
             self._jobs.executing.add((self.lock_name, owner))
 
     def move_to(self, thread: int | None) -> None:
@@ -180,12 +180,12 @@ class JobInvocation:
         with self._jobs.condition:
             if self._thread is None:
                 return
-            self._jobs.threads.remove(self._thread)
+            self._jobs.threads.pop(self, None)
             self._jobs.executing.discard((self.lock_name, self._owner))
+            self._jobs.condition.notify_all()
             self._thread = thread
             if thread is not None:
-                self._jobs.threads.append(thread)
-            self._jobs.condition.notify_all()
+                self._jobs.threads[self] = thread
 
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called. Check the hold afterwards."""
@@ -233,6 +233,14 @@ class JobInvocation:
         if self._end_lock.acquire(blocking=False):
             self.move_to(None)
             give_up(self._hold)
+
+    def clean_up(self, lock: Lock) -> None:
+        """Release the job's lock after an exception, which a signal handler may have raised in any step. Idempotent."""
+        if os.getpid() == self._pid and self._cancellation is None:
+            self._end_lock.acquire(blocking=False)
+            abandon(lock)
+            if self._thread is not None:
+                self.move_to(None)
 
     def _watch_for_revocation(self) -> None:
         """Avoid `Hold.on_lost`, because the callback thread may hang for the same reason as the job."""

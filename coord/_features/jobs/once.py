@@ -203,23 +203,27 @@ def execute(
     """
     run.check_not_inside(threading.get_ident(), job.timeout)
     lock = job.lock(run)
-    hold = lock.acquire(timeout=job.timeout)
-    if hold is None and not job.waits and (grace := run.grace()):
-        hold = lock.acquire(timeout=grace)
-    if hold is None:
-        run.check_gate()
-        return job.report(run)
     try:
+        hold = lock.acquire(timeout=job.timeout)
+        if hold is None and not job.waits and (grace := run.grace()):
+            hold = lock.acquire(timeout=grace)
+        if hold is None:
+            run.check_gate()
+            return job.report(run)
         run.enter(hold, threading.get_ident())
-        result = None
-        if allowed() and run.begin():
-            with working_under(hold, is_job=True):
-                hold.check()  # `begin` has waited for the group
-                result = call(hold)
-    except BaseException as error:
-        run.finish(error)
+        try:
+            result = None
+            if allowed() and run.begin():
+                with working_under(hold, is_job=True):
+                    hold.check()  # `begin` has waited for the group
+                    result = call(hold)
+        except BaseException as error:
+            run.finish(error)
+            raise
+        run.finish(None)
+    except BaseException:
+        run.clean_up(lock)
         raise
-    run.finish(None)
     return job.report(run, result)
 
 

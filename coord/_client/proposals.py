@@ -255,6 +255,10 @@ class Numbering:
         """Return the open proposal with this sequence number, or None."""
         return self._open.get(sequence)
 
+    def made_for(self, done: Callable[[Any], None]) -> list[Proposal]:
+        """Return the open proposals that report to `done`. Any thread may call this."""
+        return [proposal for proposal in self._open.copy().values() if proposal.done == done]
+
     def renew(self, session: int) -> list[Proposal]:
         """Switch to the new `session`, and re-encode every open proposal that the loop has received."""
         self.session = session

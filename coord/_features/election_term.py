@@ -25,6 +25,8 @@ class Term:
         self.tasks = 0
         #: The scope of the body of `run` or `lead`, while it is running.
         self.body: Scope | None = None
+        #: Whether `tasks` includes the body.
+        self.counts_body = False
         #: The term ended before its first hook was called, so no hook is called.
         self.skipped = False
         #: The number of `on_elected` hooks that have been called, and the one that is running.

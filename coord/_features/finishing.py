@@ -44,7 +44,7 @@ def finish(caller: Caller, timeout: float) -> bool:
     for worker in caller.shard_workers[:]:
         finished &= worker.wait_stopped(deadline)
     with jobs.condition:
-        if jobs.threads and threading.get_ident() not in jobs.threads:
+        if jobs.threads and threading.get_ident() not in jobs.threads.values():
             loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))
             if names := sorted(lock.removeprefix(LOCK) for lock, _ in jobs.executing):
                 _log.error(

@@ -24,6 +24,7 @@ from coord._features.calls.serving import Serving
 from coord._features.calls.status import Status
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.options import Options
@@ -70,9 +71,9 @@ class Jobs:
 
     def __init__(self) -> None:
         #: Guards the other attributes.
-        self.condition = threading.Condition()
-        #: The ids of the threads that are running jobs.
-        self.threads: list[int] = []
+        self.condition = InterruptSafeCondition()
+        #: The ids of the threads that are running jobs, by run.
+        self.threads: dict[object, int] = {}
         #: For each run, the name of its lock, and the thread or task that executes its function.
         self.executing: set[tuple[str, object]] = set()
         #: The coordinator is stopping, so no new job may start.
@@ -85,14 +86,14 @@ class Jobs:
     @contextmanager
     def awaited(self) -> Iterator[None]:
         """Make `stop` wait for the current thread until the `with` block ends."""
-        thread = threading.get_ident()
+        run = object()
         with self.condition:
-            self.threads.append(thread)
+            self.threads[run] = threading.get_ident()
         try:
             yield
         finally:
             with self.condition:
-                self.threads.remove(thread)
+                del self.threads[run]
                 self.condition.notify_all()
 
 
@@ -399,7 +400,7 @@ class Caller:
         if (refusal := loop.engine.own.refusal) is not None:
             loop.check()
             done(refusal)
-        elif loop.propose(maker, arguments, done, seconds, loop.clock() + seconds) is None:
+        elif steps.propose_until(loop, maker, arguments, done, loop.clock() + seconds) is None:
             raise self.queue_full()
         return future
 

@@ -100,14 +100,14 @@ def write(
             yield partial(caller.await_session, deadline)
             if loop.clock() >= deadline:
                 raise caller.no_answer(True, timeout)
-        waiter = new_waiter()
-        proposal = (loop.propose if inline is None else loop.begin)(maker, arguments, waiter.done, 0.0)
-        if proposal is None:
-            proposal = yield partial(_propose_when_there_is_room, loop, maker, arguments, waiter, deadline)
-            if proposal is None:
-                raise caller.queue_full()
-            inline = None  # the loop sends it
+        waiter, proposal, is_full = new_waiter(), None, False
         try:
+            proposal = (loop.propose if inline is None else loop.begin)(maker, arguments, waiter.done, 0.0)
+            if proposal is None:
+                is_full, inline = True, None  # the loop sends it
+                proposal = yield partial(propose_until, loop, maker, arguments, waiter.done, deadline)
+                if proposal is None:
+                    raise caller.queue_full()
             reply = None if inline is None else inline(loop, proposal, deadline)
             if reply is not None:
                 answered = True
@@ -115,10 +115,13 @@ def write(
                 answered = waiter.wait(deadline - loop.clock())
             else:
                 answered = yield WaitStep(waiter, deadline - loop.clock())
+            unsent = not answered and loop.give_up(proposal)
         except BaseException:
-            loop.give_up(proposal)
+            if proposal is not None:
+                loop.give_up(proposal)
+            elif not is_full:
+                _give_up_unreturned(loop, waiter.done)
             raise
-        unsent = not answered and loop.give_up(proposal)
         reply = reply or waiter.answer  # it may have come just after the timeout
         if reply is None or reply is EXPIRED or reply is WITHDRAWN:
             raise caller.no_answer(unsent or reply is WITHDRAWN, timeout)
@@ -131,11 +134,22 @@ def write(
             return
 
 
-def _propose_when_there_is_room(
-    loop: Loop, maker: Maker, arguments: tuple[Any, ...], waiter: ResponseWaiter, deadline: float
+def propose_until(
+    loop: Loop, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None], deadline: float
 ) -> Proposal | None:
-    # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
-    return loop.propose(maker, arguments, waiter.done, deadline - loop.clock(), deadline)
+    """Queue a command that expires at `deadline`. Return None if the queue is full until then."""
+    try:
+        # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
+        return loop.propose(maker, arguments, done, deadline - loop.clock(), deadline)
+    except BaseException:
+        _give_up_unreturned(loop, done)
+        raise
+
+
+def _give_up_unreturned(loop: Loop, done: Callable[[Any], None]) -> None:
+    """End a proposal whose creation a signal handler interrupted. Its open number would soon block all writes."""
+    for proposal in loop.engine.numbering.made_for(done):
+        loop.give_up(proposal)
 
 
 def confirm_reads(

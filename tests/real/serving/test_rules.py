@@ -154,7 +154,7 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
     with coord.open("a", data_dir=directory / "data", registry=None, **elastic) as here:
         # A real run would first have to wait until the new elastic group grants locks.
         jobs = caller_of(here).jobs
-        jobs.threads.append(0)
+        jobs.threads["run"] = 0
         jobs.executing.add(("once:slow", 0))
         began = time.monotonic()
         here.stop(timeout=1)

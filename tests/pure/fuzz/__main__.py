@@ -19,6 +19,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from hypothesis import settings as profiles
+
 from fuzz.targets import TARGETS, kept, others
 
 #: Bytes of the longest input.
@@ -57,6 +59,7 @@ def _fuzz(name: str, directory: Path, runs: int, seconds: float, tried: mmap.mma
     import atheris
 
     logging.disable()
+    profiles.register_profile("properties")  # targets import samples from test modules, which expect this profile
     with atheris.instrument_imports(include=["coord"], exclude=others(name)):
         target = importlib.import_module(f"fuzz.{name}")
     from fuzz.bounds import bounded

@@ -12,7 +12,8 @@ from fuzz.chooser import Chooser
 from machine.histories import Historian, newest_machine
 from machine.test_reference import compare_entries
 
-_ENTRIES_MAX = 120
+#: Keeps an instrumented input well below the time limit of `bounds`.
+_ENTRIES_MAX = 70
 
 
 def seeds() -> list[bytes]:

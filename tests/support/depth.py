@@ -28,7 +28,7 @@ QUICK = [
         "real/opening/test_fork.py",
         "real/processes/test_failover.py",
         "real/repository/test_readme.py",
-        "real/security/test_keys.py",
+        "real/security/test_connections.py",
     )
 ]
 #: The entry points on which the README's command runs the conformance suite: the forms of `coord.open`.

@@ -57,9 +57,7 @@ def is_standby(path: str) -> bool:
 def is_recovering(worker: Client) -> bool:
     """Return whether a standby worker runs a member that grants no locks yet after a recovery or a restore."""
     backend = backend_of(worker)
-    assert isinstance(backend, _StandbyBackend) and backend._host is not None
-    member = backend._host.running
-    return isinstance(member, _StandbyMember) and member.is_recovering()
+    return isinstance(backend, _StandbyBackend) and backend.is_recovering()
 
 
 def require_single(stored: StoppedMember) -> None:
@@ -117,6 +115,10 @@ class _StandbyBackend(SharedBackend):
         self._make_member = partial(_make_member, self._attach, replace(self.config, registry=None))
         # Job records name the member, as they do when the command uses the member's control socket.
         self._caller.rename(self._member_name, self._caller.owner)
+
+    def is_recovering(self) -> bool:
+        member = self._host and self._host.running
+        return isinstance(member, _StandbyMember) and member.is_recovering()
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)

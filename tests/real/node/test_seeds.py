@@ -94,7 +94,7 @@ def test_any_host_name_is_a_valid_member_name(hosts, configured_with):
     hosts.start("a", **how), hosts.start("b", "open", **how), hosts.start("c", **how).stop()
     c, d = hosts.start("c", **how), hosts.start("d", "process")
     hosts.await_voters(d, "abcd")
-    for node, other, owner in ((c, d, c.name), (d, c, d.name[:244])):
+    for node, other, owner in ((c, d, c.name), (d, c, d.name[:238])):
         with node.lock("job"):
             other.config.get("k", linearizable=True)
             assert [holder.owner for holder in other.lock("job").describe().holders] == [owner]

@@ -41,7 +41,11 @@ def with_backstop(leave: Callable[[Any, Any, FrameType, BaseException | None], A
 
     `block` is the argument of `attach`, or None. It is abandoned at the end of the statement unless `leave` returned.
     """
-    return lambda method: cast(F, _ExitMethod(method, leave))
+
+    def decorate(method: F) -> F:
+        return cast(F, _ExitMethod(method, leave))
+
+    return decorate
 
 
 def attach(manager: object, caller: FrameType, block: Block) -> None:

@@ -21,12 +21,8 @@ _FILES = {lock_module.__file__, hold_module.__file__}
 
 
 def _can_be_interrupted(frame):
-    """Exclude the start and end of a `with` of a bare mutex, where the interpreter handles no signal, and the first
-    lines of `__exit__`, where no code could handle the exception."""
-    line, function = linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip(), frame.f_code.co_name
-    if line.startswith(("with self._mutex", "with hold._mutex")):
-        return False
-    return not (function == "__exit__" or (function == "leave" and line in ("held = False", "try:")))
+    """Exclude the start and end of a `with` of a bare mutex, where the interpreter handles no signal."""
+    return not linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip().startswith("with self._mutex")
 
 
 def _interrupt_at(line, lines, frame, event, argument):

@@ -46,10 +46,10 @@ def is_in_callback(frame):
     return False
 
 
-def interrupt(action, done):
+def interrupt(action, done, depth):
     """Raise at the first line of `action` that is not in `done`. Return the exception, or None if no line is left.
 
-    Lines are identified by their call sites too. Counting them would skip some, because the path depends on timing.
+    Lines are identified by `depth` call sites too. Counting would skip some, because the path depends on timing.
     """
     raised, own = [], sys._getframe()
 
@@ -60,11 +60,11 @@ def interrupt(action, done):
         callers, lines, is_new = [], itertools.count(), frame.f_lineno == frame.f_code.co_firstlineno
         while (frame := frame.f_back) is not own:
             callers.append((frame.f_code.co_name, frame.f_lasti))
-        seen = done.setdefault(tuple(callers), set())
+        seen = done.setdefault(tuple(callers[:depth]), set())
 
         def on_line(frame, event, argument):
             is_first = not next(lines) and is_new
-            if event == "line" and (place := (frame.f_code.co_name, frame.f_lasti)) not in seen:
+            if event == "line" and (place := (id(frame.f_code), frame.f_lasti)) not in seen:
                 seen.add(place)
                 if is_first or can_be_interrupted(frame):
                     raised.append(TimeLimit(repr(frame), callers))
@@ -86,7 +86,7 @@ def interrupt(action, done):
     return raised[0] if raised else None
 
 
-def check_every_line(here, name, action):
+def check_every_line(here, name, action, depth=None):
     caller, done = caller_of(here), {}
     engine = caller.running_loop().engine
     requests = engine.requests
@@ -101,7 +101,7 @@ def check_every_line(here, name, action):
 
     action()
     # The exception stays alive with its traceback, as in an error reporter.
-    while error := interrupt(action, done):
+    while error := interrupt(action, done, depth):
         caller.running_loop().call(lambda: None, MAX_WAIT)
         until(is_free, f"a free lock after {error}", interval=0.001)
         assert not caller.jobs.threads and not caller.jobs.executing, error
@@ -211,7 +211,7 @@ def new_keys():
 
 
 def test_once(here):
-    check_every_line(here, "once:report", here.once("report", key=new_keys())(lambda: None))
+    check_every_line(here, "once:report", here.once("report", key=new_keys())(lambda: None), depth=0)
 
 
 @pytest.mark.slow

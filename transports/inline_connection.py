@@ -10,8 +10,10 @@ from __future__ import annotations
 import math
 import select
 import socket
+import weakref
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from coord._platform.interrupts import reraise_interrupt
 from coord.transports import nonblocking
@@ -37,6 +39,9 @@ class InlineConnection:
         self._read = nonblocking.receiver()
         self._poll = select.poll()
         self._poll.register(connected, select.POLLIN)
+        # A `__del__` method would run on the caller's thread, and Python discards the exception of a signal handler
+        # that interrupts it. This callback consists of built-ins only, so no handler can run inside it.
+        self._closer = weakref.ref(self, partial(next, map(socket.SocketType.close, [connected])))
 
     def exchange(self, frame: bytes, seconds: float) -> bytes | None:
         """Send a short frame, and return the response.
@@ -66,9 +71,6 @@ class InlineConnection:
             self._socket.close()  # a traceback may keep this object alive
             reraise_interrupt(error)
             return None
-
-    def __del__(self) -> None:
-        self._socket.close()
 
 
 class InlineConnectionPool:

@@ -1,8 +1,10 @@
 """An exception from the application's signal handler reaches the caller, whatever its class."""
 
 import signal
+import socket
 import sqlite3
 import sys
+import time
 from contextlib import closing
 from functools import partial
 
@@ -12,6 +14,7 @@ import coord
 from coord._features.transactions.participants.base import BestEffort
 from coord._platform import forks, logs, threads
 from coord.testing.participants import HookedParticipant
+from coord.transports.inline_connection import InlineConnection
 from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, run_handler
 from support.waiting import MAX_WAIT, until
 
@@ -106,14 +109,27 @@ def test_each_form_of_handler(handler):
         threads.attempt(partial(run_handler, handler))
 
 
-def test_freeing_a_registered_handle_runs_no_python_code_that_could_lose_an_exception():
-    handles, handle, files = forks.WeakOrderedSet(), Limit(), []
-    handles.add(handle)
-    sys.setprofile(lambda frame, event, argument: files.append(frame.f_code.co_filename))
-    del handle
+def python_calls_during(function):
+    calls = []
+    sys.setprofile(lambda frame, event, argument: event == "call" and calls.append(frame.f_code.co_name))
+    function()
     sys.setprofile(None)
-    assert forks.__file__ not in files
+    return calls
+
+
+def test_freeing_a_registered_handle_runs_no_python_code_that_could_lose_an_exception():
+    handles, references = forks.WeakOrderedSet(), [Limit()]
+    handles.add(references[0])
+    assert python_calls_during(references.clear) == []
     assert not handles._references
+
+
+def test_dropping_an_inline_connection_closes_it_without_python_code_that_could_lose_an_exception():
+    own, peer = socket.socketpair()
+    with peer:
+        references = [InlineConnection(own, None, 1, time.monotonic)]
+        assert python_calls_during(references.clear) == []
+        assert peer.recv(1, socket.MSG_DONTWAIT) == b""
 
 
 def test_an_ordinary_error_during_the_handling_of_an_interrupt_is_still_caught(caplog):

@@ -27,8 +27,10 @@ from coord._features.transactions.records import TransactionStatus
 from coord._features.transactions.registry import Transactions
 from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
+from coord._features.work import Work
 from coord.client import Client, connect
 from coord.cluster import Cluster
+from coord.environment import from_env
 from coord.errors import (
     AlreadyHeld,
     AuthenticationError,
@@ -145,8 +147,10 @@ __all__ = [
     "Unsupported",
     "WaiterInfo",
     "Watch",
+    "Work",
     "Xid",
     "connect",
+    "from_env",
     "open",
 ]
 

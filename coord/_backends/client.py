@@ -32,7 +32,7 @@ from coord._platform.clock import clock
 from coord._platform.processes import this_process
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
-from coord.metrics.default_registry import Registry
+from coord.metrics.default_registry import Registry, Unset
 from coord.metrics.export import expose, load, parse_metrics_address
 from coord.metrics.local import LocalSource
 from coord.options import KEY_BYTES_MAX
@@ -58,6 +58,8 @@ class ClientBackend:
     _work_over = True
     #: None if the coordinator cannot be restarted.
     _lifecycle: Lifecycle | None = None
+    #: The prefix of the names of forked children, or None to use the default name.
+    _stem: str | None = None
     #: Unregisters the metrics.
     _unexpose: Callable[[], None] | None = None
 
@@ -81,7 +83,8 @@ class ClientBackend:
         if home not in ("any", "leader"):
             raise ConfigurationError(f'home={home!r}: expected "any" or "leader"')
         self._addresses, self._cache, self._member_choice = tuple(addresses), _check_cache(cache), home
-        self._registry, self._site = registry, parse_metrics_address(metrics)
+        self._registry: Registry | Unset | None = registry
+        self._site = parse_metrics_address(metrics)
 
     def _take_name(self, name: str | None) -> None:
         """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
@@ -101,6 +104,11 @@ class ClientBackend:
     def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
         """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""
         self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach, timeout=timeout)
+
+    def share_with_children(self, stem: str | None, registry: Registry | Unset | None) -> None:
+        """Make the client lazy and restartable, and let each forked child continue under the name `stem-PID`."""
+        self._stem, self._registry = stem, registry
+        self.make_restartable(lazy=True, attach=True)
 
     def start(self, timeout: float) -> None:
         if self._lifecycle is not None:
@@ -179,7 +187,7 @@ class ClientBackend:
             unexpose()
 
     def forget_run(self, forked: bool) -> None:
-        self._take_name(self._caller.name)
+        self._take_name(process_name(self._stem) if forked else self._caller.name)
 
     def status(self) -> Status:
         loop = self._caller.running_loop()
@@ -286,6 +294,12 @@ def _member(
         last_contact=float("inf") if contact < 0 else contact / 1_000_000_000,
         incarnation=incarnation,
     )
+
+
+def process_name(stem: str | None) -> str | None:
+    """Return the name under which others see this process, or None to use the default client name."""
+    number = f"-{os.getpid()}"
+    return None if stem is None else f"{stem[: CLIENT_NAME_BYTES_MAX - len(number)]}{number}"
 
 
 def check_name(name: str | None) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Literal
 
-from coord._backends.client import GIVE_UP_SECONDS, ClientBackend
+from coord._backends.client import GIVE_UP_SECONDS, ClientBackend, process_name
 from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
@@ -19,7 +19,6 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.raft.membership import NAME_BYTES_MAX
 from coord._consensus.storage.liveness import LivenessLock
-from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
@@ -72,10 +71,9 @@ class SharedBackend(ClientBackend):
         self._attach = attach_address(self._data_dir)
         self._mode = mode
         self._configure(replace(config, data_dir=self._data_dir, options=for_member(config.options)))
-        own = _client_name(config.name) if process is None else process
+        own = process_name(config.name) if process is None else process
         super().__init__(coordinator, (self._attach,), name=own, cache=cache, keys=config.keys)
         self._keyless_peer = self._attach
-        #: The prefix of the names of forked children, or None to use the default name.
         self._stem = process or config.name
         self._has_name_of_member = False
         if config.voters:
@@ -181,7 +179,7 @@ class SharedBackend(ClientBackend):
 
     def forget_run(self, forked: bool) -> None:
         self._host = self._liveness = self._publisher = None
-        self._take_name(_client_name(self._stem) if forked else self._caller.name)
+        super().forget_run(forked)
 
     def _start_metrics(self, loop: Loop) -> None:
         if not self._has_metrics:
@@ -212,9 +210,3 @@ class SharedBackend(ClientBackend):
         selector = ElasticSelector if self.config.voters else HostSelector
         remote.connection.selector = selector(self._attach, rng, self._host)
         return remote
-
-
-def _client_name(stem: str | None) -> str | None:
-    """Return the name under which others see this process, or None to use the default client name."""
-    number = f"-{os.getpid()}"
-    return None if stem is None else f"{stem[: CLIENT_NAME_BYTES_MAX - len(number)]}{number}"

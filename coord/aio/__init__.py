@@ -24,7 +24,7 @@ from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap, Transaction
 from coord.aio.coordinator import Coordinator, T
 from coord.aio.election import Election, Lead, Observation
-from coord.aio.entry_points import Node, connect, open
+from coord.aio.entry_points import Node, connect, from_env, open
 from coord.aio.jobs import AsyncJob
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
@@ -69,6 +69,7 @@ __all__ = [
     "Transactions",
     "Watch",
     "connect",
+    "from_env",
     "open",
 ]
 

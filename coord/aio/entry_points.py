@@ -1,5 +1,5 @@
-"""The asyncio entry points: `Node`, `connect` and `open`. They start nothing, so they are safe to call at import
-time."""
+"""The asyncio entry points: `Node`, `connect`, `open` and `from_env`. They start nothing, so they are safe to call at
+import time."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
+import coord.environment
 import coord.node
 from coord._consensus.security.keys import Keys
 from coord._platform.callbacks import check_callable
@@ -169,6 +170,52 @@ def open(
     )
     coordinator: Coordinator = Coordinator(opened, timeout=timeout)
     return coordinator
+
+
+def from_env(
+    *,
+    data_dir: str | os.PathLike[str] | None = None,
+    endpoints: Sequence[str] | str | None = None,
+    group: str = "coord",
+    name: str | None = None,
+    bind: str | None = None,
+    advertise: str | None = None,
+    peers: Mapping[str, str] | str | None = None,
+    seeds: Sequence[str] | str | None = None,
+    voters: int | None = None,
+    expect: int | None = None,
+    on_majority_lost: Literal["wait", "recover"] | None = None,
+    keys: Keys | None = None,
+    insecure: bool = False,
+    options: Options | None = None,
+    metrics: int | str | None = None,
+    registry: Registry | Unset | None = GLOBAL_REGISTRY,
+    stop_on_sigterm: bool = False,
+) -> Coordinator:
+    """Return a handle on the deployment that the `COORD_*` variables describe. See `coord.from_env`.
+
+    The first awaited call connects. `async with`, `start()` or a plugin also makes the process run background work.
+    """
+    client = coord.environment.from_env(
+        data_dir=data_dir,
+        endpoints=endpoints,
+        group=group,
+        name=name,
+        bind=bind,
+        advertise=advertise,
+        peers=peers,
+        seeds=seeds,
+        voters=voters,
+        expect=expect,
+        on_majority_lost=on_majority_lost,
+        keys=keys,
+        insecure=insecure,
+        options=options,
+        metrics=metrics,
+        registry=registry,
+        stop_on_sigterm=stop_on_sigterm,
+    )
+    return Coordinator(client)
 
 
 def _on_event_loop(

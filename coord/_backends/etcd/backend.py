@@ -51,8 +51,8 @@ class EtcdBackend(ClientBackend):
                 "certificates in the address, and use config.watch to keep a local copy."
             )
         self._options = self._caller.options
-        # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.
-        self._gateway = Gateway(parse(address), timeout=min(2.0, max(0.5, self._options.session_ttl / 5)))
+        self._address = parse(address)
+        self._gateway = self._make_gateway()
         self._layout = Layout(self._caller.group)
         self._caller.unsupported = UNSUPPORTED
         self._caller.writes_serially = True
@@ -94,11 +94,17 @@ class EtcdBackend(ClientBackend):
     def health(self) -> Health:
         return _EtcdHealth(self._caller, self._caller.group)
 
+    def _make_gateway(self) -> Gateway:
+        # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.
+        return Gateway(self._address, timeout=min(2.0, max(0.5, self._options.session_ttl / 5)))
+
     def _make_loop(self) -> Loop:
-        wakeups = Wakeups(self._gateway)
+        # A stop or a failed start closes the gateway, and a forked child must not use its connections or locks.
+        self._gateway = gateway = self._make_gateway()
+        wakeups = Wakeups(gateway)
 
         def build(loop: Loop, rng: random.Random) -> EtcdEngine:
-            return EtcdEngine(loop, self._gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
+            return EtcdEngine(loop, gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
 
         return Loop(self._caller.name, cast(Transport, wakeups), build, beat=self._options.keepalive)
 

@@ -93,14 +93,7 @@ class Keys:
 
         A leading `~` in either path is expanded. Raises ConfigurationError for an invalid file.
         """
-        keys = cls(_read_secret(expand_path(path)))
-        if allowed is not None:
-            # Use an absolute path, so that revocations still take effect if the process changes its working directory.
-            keys._path = str(Path(expand_path(allowed)).absolute())
-            # Stat the file before reading it, so that `refresh` notices a change made during the read.
-            keys._stamp = _stamp(keys._path)
-            keys._entries = _read_list(keys._path)
-        return keys
+        return with_allowed(cls(_read_secret(expand_path(path))), allowed)
 
     def refresh(self) -> None:
         """Reload the key list if its file has changed. If that fails, log a warning and keep the old list."""
@@ -177,6 +170,17 @@ class Keys:
 
     def __repr__(self) -> str:
         return f"coord.Keys(public={self._public.hex()})"
+
+
+def with_allowed(keys: Keys, allowed: str | os.PathLike[str] | None) -> Keys:
+    """Make `keys` trust the list in the file `allowed`, if there is one, and return them. See `Keys.load`."""
+    if allowed is not None:
+        # Use an absolute path, so that revocations still take effect if the process changes its working directory.
+        keys._path = str(Path(expand_path(allowed)).absolute())
+        # Stat the file before reading it, so that `refresh` notices a change made during the read.
+        keys._stamp = _stamp(keys._path)
+        keys._entries = _read_list(keys._path)
+    return keys
 
 
 def check_keys(keys: object, member: str | None, *, generated: bool = False) -> Keys | None:

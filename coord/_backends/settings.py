@@ -1,0 +1,253 @@
+"""Reads the settings of a deployment, for `coord.from_env` and for the `coord` command.
+
+Flags override variables, which override the TOML file, which overrides the arguments of `from_env`.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, fields, replace
+from typing import Any, Literal
+
+import coord.peer_list as peer_list
+from coord._consensus.security.keys import Keys, with_allowed
+from coord._platform import variables
+from coord._platform.paths import expand_path
+from coord._platform.strings import decode_settings, split_list, unquote
+from coord._platform.variables import BOOLEANS, COUNTS, SWITCHES, TEXTS, name_of
+from coord.errors import ConfigurationError
+from coord.options import Options
+from coord.peer_list import DnsName
+
+ETCD = "etcd://", "etcds://"
+_IN_FILE = sorted((*TEXTS, *SWITCHES, *COUNTS, "peers", "options"))
+_OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
+#: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
+_OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
+#: The login of a URL, from the colon before the password. An abstract socket, ipc://@NAME, has none.
+_LOGIN = re.compile(r"(?<!ipc)(://[^:/@\s]*:)\S*@")
+_KEY = re.compile(r"[0-9a-fA-F]{64}")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The merged settings, before a backend has validated them."""
+
+    data_dir: str = ""
+    options: Options = field(default_factory=Options)
+    name: str | None = None
+    bind: str | None = None
+    advertise: str | None = None
+    peers: Mapping[str, str] | DnsName | str | None = None
+    group: str = "coord"
+    key: str | None = None
+    allowed: str | None = None
+    metrics: int | str | None = None
+    control: str | None = None
+    insecure: bool = False
+    join: bool = False
+    seeds: Sequence[str] | str | None = None
+    leave_on_stop: bool = False
+    expect: int | None = None
+    voters: int | None = None
+    on_majority_lost: Literal["wait", "recover"] = "wait"
+    #: May contain a password.
+    endpoints: Sequence[str] | str | None = field(default=None, repr=False)
+    secret: str | None = field(default=None, repr=False)
+    #: For each setting that came from a variable or from the file, the name of that variable or file.
+    sources: Mapping[str, str] = field(default_factory=dict, compare=False)
+
+    def load_keys(self) -> Keys | None:
+        """Return the keys, or None if none are set. A key file takes precedence over the secret.
+
+        Raises ConfigurationError.
+        """
+        if self.key and _KEY.fullmatch(self.key):
+            raise ConfigurationError(
+                f"{self.sources.get('key', '--key')} contains a key instead of the path of a key file. Pass the path, "
+                "or set COORD_SECRET to the key."
+            )
+        if self.key:
+            with self._reading("key"):
+                keys = Keys.load(self.key)
+        elif self.secret:
+            with self._reading("secret"):
+                keys = Keys(self.secret)
+        elif self.allowed:
+            raise ConfigurationError(
+                f"--key is missing. A process with a list of allowed keys ({self.sources.get('allowed', '--allowed')}) "
+                "needs its own key. Create one with coord keygen, and pass --key, or set COORD_KEY or COORD_SECRET."
+            )
+        else:
+            return None
+        with self._reading("allowed"):
+            return with_allowed(keys, self.allowed)
+
+    @contextmanager
+    def _reading(self, setting: str) -> Iterator[None]:
+        try:
+            yield
+        except ConfigurationError as error:
+            if setting not in self.sources:
+                raise
+            raise ConfigurationError(f"{self.sources[setting]}: {str(error).removeprefix('secret: ')}") from None
+
+    @contextmanager
+    def naming_sources(self) -> Iterator[None]:
+        """Add to a ConfigurationError of the block the variable or file behind each argument that it mentions."""
+        try:
+            yield
+        except ConfigurationError as error:
+            message = str(error)
+            notes = [
+                f"{setting} is set by {source}"
+                for setting, source in self.sources.items()
+                if re.search(_MENTIONS.get(setting, rf"(?<![\w-]){setting}(?:[=:\[]| \(| does not)"), message)
+            ]
+            if notes:
+                message = f"{message.removesuffix('.')}. Here, {', and '.join(notes)}."
+            if (message := without_passwords(message)) == str(error):
+                raise
+            raise ConfigurationError(message) from None
+
+
+#: How the errors of the backends refer to a setting, if not as an argument of that name.
+_MENTIONS = {
+    "endpoints": r"^addresses|etcd address",
+    "options": rf"\b(?:{'|'.join(_OPTION_DEFAULTS)})\b",
+    "name": r"\bname=|does not name this member|this process's key for",
+    **dict.fromkeys(("key", "secret", "allowed"), r"^keys:"),
+}
+
+
+def without_passwords(text: str) -> str:
+    return _LOGIN.sub(r"\1***@", text)
+
+
+def read(
+    environment: Mapping[str, str], flags: Mapping[str, Any] | None = None, config: str | None = None
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the settings that the file, the variables and `flags` set, and their `Settings.sources`.
+
+    `config` overrides COORD_CONFIG. Raises ConfigurationError, which names the source of the invalid value.
+    """
+    path = config or variables.text("config", environment)
+    try:
+        in_file = read_file(path) if path else {}
+    except ConfigurationError as error:
+        raise ConfigurationError(without_passwords(f"{'' if config else 'COORD_CONFIG: '}{error}")) from None
+    in_variables, flags = _read_variables(environment), flags or {}
+    sources = dict.fromkeys(in_file, str(path)) | {setting: name_of(setting) for setting in in_variables}
+    return {**in_file, **in_variables, **flags}, {name: source for name, source in sources.items() if name not in flags}
+
+
+def merge(found: Mapping[str, Any], sources: Mapping[str, str], options: Options | None = None) -> Settings:
+    """Return the `Settings` for the result of `read`. Its options replace single fields of `options`."""
+    where = f"{sources['options']}: " if "options" in sources else ""
+    changes = found.get("options", {})
+    for name in changes:
+        if name not in _OPTION_DEFAULTS:
+            valid = ", ".join(sorted(_OPTION_DEFAULTS))
+            raise ConfigurationError(f"{where}Unknown option {name!r}. Valid options: {valid}")
+    try:
+        options = replace(options or Options(), **changes)
+    except OverflowError as error:
+        raise ConfigurationError(f"{where}an option is out of range: {error}") from error
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{where}{error}") from None
+    return Settings(**{**found, "options": options, "sources": sources})
+
+
+def split_endpoints(endpoints: Sequence[str] | str) -> Sequence[str] | str:
+    """Return the `addresses` argument of `coord.Client`. Raises ConfigurationError for a misplaced login."""
+    if not isinstance(endpoints, str) or endpoints.startswith(ETCD):
+        return endpoints
+    # The usual errors would quote the password, or a part of it if it contains a comma.
+    if "@" in endpoints and "ipc://" not in endpoints:
+        raise ConfigurationError(
+            "addresses: only etcd accepts a login. Use etcd://USER:PASSWORD@HOST:PORT, or etcds:// for TLS."
+        )
+    return split_list(endpoints)
+
+
+def _read_variables(environment: Mapping[str, str]) -> dict[str, Any]:
+    found: dict[str, Any] = {name: variables.text(name, environment) for name in (*TEXTS, "endpoints", "secret")}
+    try:
+        if peers := variables.text("peers", environment):
+            found["peers"] = peer_list.read(peers, "COORD_PEERS", environment)
+    except ConfigurationError as error:
+        raise ConfigurationError(without_passwords(str(error))) from None
+    if options := variables.text("options", environment):
+        found["options"] = parse_options(_OPTION.findall(options), "COORD_OPTIONS")
+    found |= {name: variables.switch(name, environment) for name in SWITCHES}
+    found |= {name: variables.count(name, environment) for name in COUNTS}
+    return {name: value for name, value in found.items() if value is not None}
+
+
+def parse_options(parts: Iterable[str], where: str) -> dict[str, Any]:
+    """Parse items of the form NAME=VALUE. `where` names their source in errors."""
+    options: dict[str, Any] = {}
+    for part in parts:
+        name, separator, text = map(str.strip, part.partition("="))
+        if not separator:
+            raise ConfigurationError(f"{where}: {part!r} must have the form NAME=VALUE, such as heartbeat=0.1")
+        if name in options:
+            raise ConfigurationError(f"{where}: {name!r} is set more than once")
+        options[name] = _parse_option(unquote(text), _OPTION_DEFAULTS.get(name))
+    return options
+
+
+def _parse_option(text: str, default: object) -> object:
+    """Convert `text` to the type of the option's default. Invalid text is returned as is, for `Options` to reject."""
+    if isinstance(default, bool):
+        return BOOLEANS.get(text.lower(), text)
+    if isinstance(default, tuple):
+        items = split_list(text[1:-1] if text[:1] + text[-1:] in ("[]", "()") else text)
+        # The only option that is an empty tuple by default is a list of strings.
+        return [_parse_number(item) if default else unquote(item) for item in items]
+    return _parse_number(text)
+
+
+def _parse_number(text: str) -> object:
+    for kind in (int, float):
+        with suppress(ValueError):
+            return kind(text)
+    return text
+
+
+def read_file(path: str) -> dict[str, Any]:
+    """Read the settings from a TOML file, and check their names and types."""
+    found = _load_toml(expand_path(path))
+    for name, value in found.items():
+        if name not in _IN_FILE:
+            raise ConfigurationError(f"{path}: unknown setting {name!r}. Valid settings: {', '.join(_IN_FILE)}")
+        wanted = bool if name in SWITCHES else int if name in COUNTS else str if name in TEXTS else dict
+        if type(value) is str and "\0" in value:
+            raise ConfigurationError(f"{path}: {name} contains a NUL character")
+        if name == "peers" and type(value) is str:
+            found[name] = peer_list.read(value, f"{path}: peers")
+        elif name == "metrics" and type(value) is int:
+            found[name] = str(value)
+        elif type(value) is not wanted and (name, type(value)) != ("seeds", list):
+            raise ConfigurationError(f"{path}: {name} must be {_KINDS[wanted]}, got {type(value).__name__}")
+    return found
+
+
+_KINDS: dict[type, str] = {bool: "true or false", int: "an integer", str: "a string", dict: "a table"}
+
+
+def _load_toml(path: str) -> dict[str, Any]:
+    if sys.version_info >= (3, 11):
+        import tomllib
+
+        try:
+            with open(path, "rb") as file:
+                return tomllib.loads(decode_settings(file.read()))
+        except OSError as error:
+            raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+        except (ValueError, RecursionError) as error:
+            raise ConfigurationError(f"{path} is not valid TOML: {error}") from error
+    raise ConfigurationError(f"Reading {path} needs Python 3.11 or later. Use flags or environment variables instead.")

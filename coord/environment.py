@@ -1,0 +1,267 @@
+"""`coord.from_env`: chooses between `coord.open` and a client, according to the `COORD_*` environment variables."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Mapping, Sequence
+from dataclasses import fields
+from typing import Any, Literal
+
+from coord._backends.client import ClientBackend, process_name
+from coord._backends.settings import ETCD, Settings, merge, read, split_endpoints
+from coord._consensus.security.keys import Keys, check_keys
+from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.coordinator import backend_of
+from coord._platform import shutdown, variables
+from coord._platform.logs import Log, blocking_logger
+from coord._platform.paths import expand_path
+from coord._platform.strings import plain
+from coord.client import Client
+from coord.errors import ConfigurationError
+from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
+from coord.opening import Opened
+from coord.options import Options
+from coord.peer_list import DnsName
+
+_log = Log("coord.host")
+
+#: The settings that make a process a member of a group of several machines, and so contradict `endpoints`.
+_MEMBERSHIP = ("peers", "seeds", "voters", "expect", "on_majority_lost", "bind", "advertise", "join", "leave_on_stop")
+#: For each way to find a group, the defaults that belong to another way.
+_REPLACES = {
+    "endpoints": _MEMBERSHIP,
+    "peers": ("endpoints", "seeds", "voters", "expect", "on_majority_lost"),
+    "seeds": ("endpoints", "peers"),
+    "data_dir": ("endpoints",),
+}
+
+_chosen: weakref.WeakKeyDictionary[Caller, tuple[Settings, Keys | None]] = weakref.WeakKeyDictionary()
+
+
+def from_env(
+    *,
+    data_dir: str | os.PathLike[str] | None = None,
+    endpoints: Sequence[str] | str | None = None,
+    group: str = "coord",
+    name: str | None = None,
+    bind: str | None = None,
+    advertise: str | None = None,
+    peers: Mapping[str, str] | str | None = None,
+    seeds: Sequence[str] | str | None = None,
+    voters: int | None = None,
+    expect: int | None = None,
+    on_majority_lost: Literal["wait", "recover"] | None = None,
+    keys: Keys | None = None,
+    insecure: bool = False,
+    options: Options | None = None,
+    metrics: int | str | None = None,
+    registry: Registry | Unset | None = GLOBAL_REGISTRY,
+    stop_on_sigterm: bool = False,
+) -> Client:
+    """Return a handle on the deployment that the `COORD_*` environment variables describe. Starts nothing.
+
+    Each argument is a default, which the variable of the same name overrides: COORD_DATA_DIR for `data_dir`, and so on.
+    With endpoints, the handle is a client of a coord group or of etcd, as from `coord.connect`. Otherwise the processes
+    of this host share a member, as with `coord.open`, which describes the other arguments.
+
+    The handle connects on first use in each process, including forked children, and can be restarted after `stop()`.
+    A process runs schedules, leader hooks and shard functions only after `start()`, a `with` statement, `wait()` or a
+    plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
+
+    data_dir: the directory that the processes of this host share. A client ignores it.
+    endpoints: the addresses of members, "dns+tcp://HOST:PORT" or an etcd URL. COORD_ENDPOINTS also replaces the
+        defaults that describe a member, and COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces this default.
+    name: the member's name. Each process, also of a client, is named `NAME-PID`.
+    keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd.
+    options: COORD_OPTIONS replaces only the fields that it names.
+    metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
+        to connect serves its own metrics there, and another process takes over when that one exits.
+
+    Raises ConfigurationError for an invalid or contradictory setting. The message names the variable.
+    """
+    for warning in variables.misspellings():
+        blocking_logger("coord.host").warning("%s", warning)  # `Log` would start a thread
+    variables.switch("single_machine")
+    shutdown.exit_on_sigterm(stop_on_sigterm)
+    if options is not None and not isinstance(options, Options):
+        raise ConfigurationError(f"options must be a coord.Options object, got {type(options).__name__}.")
+    defaults = {
+        "data_dir": data_dir,
+        "endpoints": endpoints,
+        "group": group,
+        "name": name,
+        "bind": bind,
+        "advertise": advertise,
+        "peers": peers,
+        "seeds": seeds,
+        "voters": voters,
+        "expect": expect,
+        "on_majority_lost": on_majority_lost,
+        "insecure": insecure,
+        "metrics": metrics,
+    }
+    settings = _choose({setting: plain(value) for setting, value in defaults.items() if value is not None}, options)
+    keys = _choose_keys(settings, check_keys(keys, None))
+    with settings.naming_sources():
+        here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, keys, registry)
+    caller, deployment = caller_of(here), _describe(settings, keys)
+    caller.serving.explicit = True
+    # Not now, because applications often configure logging after they have imported their coordinator.
+    caller.at_each_start(lambda loop: _log.info("%s: %s", loop.name, deployment))
+    _chosen[caller] = settings, keys
+    return here
+
+
+def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
+    """Merge the variables and the file into `defaults`, and reject contradictions."""
+    found, sources = read(os.environ)
+    if "endpoints" in found:
+        # The file and the defaults may describe a member. An image may also set COORD_DATA_DIR.
+        conflicts = [name for name in _MEMBERSHIP if found.get(name) and sources[name] == variables.name_of(name)]
+        if conflicts:
+            names = " and ".join(sources[name] for name in conflicts)
+            raise ConfigurationError(
+                f"COORD_ENDPOINTS cannot be combined with {names}. A process is either a client or a member. Unset "
+                f"{names} to connect as a client, or unset COORD_ENDPOINTS to run a member."
+            )
+    elif "control" in found:
+        raise ConfigurationError(
+            f"{sources['control']} sets a control address, which only `coord node` supports. The application's member "
+            "has its control socket in the data directory. Remove that setting, or set COORD_ENDPOINTS to connect to "
+            "the node."
+        )
+    replaced = {name for way, names in _REPLACES.items() if way in found for name in names}
+    if "seeds" in found and "peers" in defaults:
+        replaced.add("expect")  # it counts the peers
+    merged = {name: value for name, value in defaults.items() if name not in replaced} | found
+    if merged.get("endpoints") and "endpoints" not in found:
+        for name in filter(merged.get, _MEMBERSHIP):
+            raise ConfigurationError(
+                f"endpoints= cannot be combined with {sources.get(name, f'{name}=')}. A process is either a client or "
+                "a member. Remove one of the two."
+            )
+    if isinstance(path := merged.get("data_dir"), str | os.PathLike) and os.fspath(path) and "\0" not in str(path):
+        merged["data_dir"] = os.path.realpath(expand_path(path))  # the process may change its working directory
+    if not (merged.get("endpoints") or merged.get("data_dir")):
+        raise ConfigurationError(
+            "No deployment is configured. Pass data_dir= or set COORD_DATA_DIR to run a member on this host, or set "
+            "COORD_ENDPOINTS to connect to a group or to etcd."
+        )
+    return merge(merged, sources, options)
+
+
+def _choose_keys(settings: Settings, default: Keys | None) -> Keys | None:
+    sources = settings.sources
+    if _is_etcd(settings):
+        for name in ("secret", "key", "allowed"):
+            if sources.get(name) == variables.name_of(name):
+                raise ConfigurationError(
+                    f"{sources[name]} cannot be combined with the etcd address in "
+                    f"{sources.get('endpoints', 'endpoints=')}, because etcd does not use coord's keys. Unset "
+                    f"{sources[name]}. To encrypt the connection, use etcds://."
+                )
+        return None if "endpoints" in sources else default
+    keys = settings.load_keys()
+    if keys is not None and settings.secret not in (None, keys.secret.hex()) and settings.key:
+        raise ConfigurationError(
+            f"COORD_SECRET differs from the key in the file that {sources['key']} names. Remove one of the two."
+        )
+    return keys or default
+
+
+def _is_etcd(settings: Settings) -> bool:
+    return isinstance(settings.endpoints, str) and settings.endpoints.startswith(ETCD)
+
+
+def _connect(settings: Settings, keys: Keys | None, registry: Registry | Unset | None) -> Client:
+    if settings.name is not None and not isinstance(settings.name, str):
+        raise ConfigurationError(f"name={settings.name!r}: expected a string")
+    client = Client(
+        split_endpoints(settings.endpoints or ()),
+        group=settings.group,
+        name=process_name(settings.name),
+        options=settings.options,
+        keys=keys,
+        metrics=settings.metrics,
+    )
+    backend = backend_of(client)
+    assert isinstance(backend, ClientBackend)
+    backend.share_with_children(settings.name, registry)
+    return client
+
+
+def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | None) -> Client:
+    return Opened(
+        settings.name,
+        data_dir=settings.data_dir,
+        group=settings.group,
+        options=settings.options,
+        keys=keys,
+        registry=registry,
+        metrics=settings.metrics,
+        insecure=settings.insecure,
+        lazy=True,
+        on_fork="attach",
+        **{name: getattr(settings, name) for name in _MEMBERSHIP},
+    )
+
+
+def _describe(settings: Settings, keys: Keys | None) -> str:
+    """Return the log line that names the deployment. It contains no secret."""
+    if _is_etcd(settings):
+        scheme, _, rest = str(settings.endpoints).partition("://")
+        role = f"a client of etcd at {scheme}://{rest.partition('?')[0].rpartition('@')[2]}"
+    elif settings.endpoints:
+        role = f"a client of {_as_text(settings.endpoints)}"
+    elif settings.voters:
+        role = f"part of an elastic group of {settings.voters} voters at {_as_text(settings.seeds)}"
+    elif settings.peers or settings.seeds:
+        role = f"part of a fixed group of {_as_text(settings.peers or settings.seeds)}"
+    else:
+        role = "part of a single-machine group"
+    data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
+    security = "" if _is_etcd(settings) else ", with keys" if keys else ", without keys"
+    sources = ", ".join(sorted(set(settings.sources.values()))) or "no variable"
+    return f"this process is {role} (group {settings.group!r}{data}{security}). Configured by {sources}."
+
+
+def _as_text(value: object) -> str:
+    """Return the value of a setting in the syntax of its variable."""
+    if isinstance(value, DnsName):
+        return f"dns+tcp://{value.host}:{value.port}?members={value.members}"
+    if isinstance(value, Mapping):
+        return ",".join(f"{name}={address}" for name, address in value.items())
+    if isinstance(value, list | tuple):
+        return ",".join(map(str, value))
+    return str(value)
+
+
+def command_variables(here: HasCaller) -> dict[str, str]:
+    """Return the variables that give the `coord` command the defaults of the `from_env` call that created `here`.
+
+    This function is private to coord. `here` may be synchronous or asynchronous, and is not started. Add the result to
+    `os.environ` while `coord.cli.main.main(arguments)` runs. It may contain a secret, so do not log it. For a handle
+    from `coord.open`, the result selects its data directory. For any other handle it is empty.
+
+    Raises ConfigurationError for a client whose `keys=` lists the members in code, which no variable can express.
+    """
+    if (chosen := _chosen.get(caller_of(here))) is None:
+        opened = getattr(here, "sync", here)
+        return {"COORD_DATA_DIR": str(opened._config.data_dir)} if isinstance(opened, Opened) else {}
+    settings, keys = chosen
+    names = ("endpoints",) if settings.endpoints else (*_MEMBERSHIP, "data_dir", "metrics", "insecure")
+    values = {name: getattr(settings, name) for name in (*names, "group", "name")}
+    values["options"] = " ".join(
+        f"{field.name}={f'[{_as_text(value)}]' if isinstance(value, tuple) else value}"
+        for field in fields(Options)
+        if (value := getattr(settings.options, field.name)) != field.default
+    )
+    if keys is not None and not settings.key:
+        values["secret"], listed, values["allowed"] = keys.to_row()
+        if listed is not None and values["allowed"] is None and settings.endpoints:
+            raise ConfigurationError(
+                "The coord command cannot use keys= with members= or clients=. List the public keys in a file, and "
+                "set COORD_ALLOWED."
+            )
+    return {variables.name_of(name): _as_text(value) for name, value in values.items() if value}

@@ -46,6 +46,7 @@ SECTIONS = [
     ("Locks", "Guide: [locks](../guides/locks.md).", "Lock Hold FenceGuard LockInfo Holder WaiterInfo"),
     ("Elections", "Guide: [elections](../guides/elections.md).", "Election Leadership Leader Observation"),
     ("Shards", "Guide: [shards](../guides/shards.md).", "Shards Shard"),
+    ("Background work", "`Coordinator.wrap_work` surrounds each run, election hook and shard function.", "Work"),
     ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),
     ("Options", "See [options](options.md) for each setting's default and range.", "Options"),
     ("Sessions", "", "Session"),

@@ -47,7 +47,8 @@ class Decorated:
         self._decorator, self._name = decorator, name
         #: The function's name, for messages.
         self.label = name_of(self._fn)
-        declared = _signature(self._fn)
+        self.is_async = is_async(self._fn)
+        declared = signature_of(self._fn)
         self._injected = _injection_points(declared, injected, self.label)
         self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
         # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
@@ -60,7 +61,7 @@ class Decorated:
         self._name_parameters: list[str] | None = None
         if callable(name):
             check_sync(name, f"{decorator}(name=...)")
-            name_parameters = _signature(name).parameters
+            name_parameters = signature_of(name).parameters
             if all(one.kind in _NAMED and one.name in self._shown.parameters for one in name_parameters.values()):
                 self._name_parameters = list(name_parameters)
         else:
@@ -213,7 +214,7 @@ def _bind_job(job: Callable[..., Any], target: object) -> MethodType:
     return MethodType(bound, target)
 
 
-def _signature(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
+def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
     """Return the signature of `fn` without evaluating annotations, whose names may only exist for type checkers."""
     try:
         if sys.version_info >= (3, 14):
@@ -249,7 +250,7 @@ def _takes_other_positions(wrapper: Callable[..., Any], declared: Signature) -> 
     `wrapper` comes from another decorator. If it adds a parameter, the positions in the function's signature do not
     match the arguments of a call.
     """
-    own = _signature(wrapper, follow_wrapped=False).parameters.values()
+    own = signature_of(wrapper, follow_wrapped=False).parameters.values()
     kinds = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
     return any(one.kind in kinds and one.name not in declared.parameters for one in own)
 

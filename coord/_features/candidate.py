@@ -27,6 +27,7 @@ from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
 from coord._features.leadership import SUSPENDED, Leadership, may_work
 from coord._features.lock import ELECTION, lock_delay
+from coord._features.work import Work, WorkCall
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, name_of
 from coord._platform.green_threads import is_gevent_patched
@@ -598,7 +599,7 @@ class Candidate:
             self._watch_hook(term)
             try:
                 with working_under(term.leadership):
-                    succeeded = self._call_hook(hook, term.leadership)
+                    succeeded = self._call_hook(hook, partial(check_may_work, term.leadership), term.leadership)
             except NotStarted:
                 term.called -= 1
                 continue
@@ -624,23 +625,33 @@ class Candidate:
     def _call_revoked(self, term: Term) -> None:
         if not term.skipped:
             for hook in self.revoked_hooks:
-                self._call_hook(hook, term.leadership, term.ending)
+                self._call_hook(hook, lambda: None, term.leadership, term.ending)
 
     def _call_jeopardy(self, term: Term) -> None:
-        for hook in self.jeopardy_hooks:
-            if term.ending or not self._call_hook(hook, term.leadership):
-                return
+        def check() -> None:
+            if term.ending:
+                raise NotStarted
 
-    def _call_hook(self, hook: Callable[..., object], *arguments: Any) -> bool:
-        """Call `hook`. Return False if it raised an exception."""
+        with suppress(NotStarted):
+            for hook in self.jeopardy_hooks:
+                if not self._call_hook(hook, check, term.leadership):
+                    return
+
+    def _call_hook(self, hook: Callable[..., object], check: Callable[[], None], *arguments: Any) -> bool:
+        """Call `hook`, unless `check` raises NotStarted. Return False if the hook raised an exception."""
+        name = self._attached_loop.name
+
+        def report(error: BaseException) -> None:
+            _log.failure(error, "%s: a hook of election %r raised an exception", name, self.name)
+
+        call = WorkCall(self._caller, Work("election", self.name), check, report)
         try:
-            check_ignored(hook(*arguments), "an election hook")
+            call.run_hook(hook, "an election hook", *arguments)
         except (KeyboardInterrupt, NotStarted):
             raise
         except BaseException:
             self._handle.failures += 1
             self._attached_loop.engine.counters.hook_failed()
-            _log.exception("%s: a hook of election %r raised an exception", self._attached_loop.name, self.name)
             return False
         return True
 
@@ -674,8 +685,14 @@ class Candidate:
             loop.dispatcher.run(lambda: _call_stuck(on_stuck, term.leadership))
 
 
+def check_may_work(leadership: Leadership) -> None:
+    """Raise NotStarted if no new work may start in this term."""
+    if not may_work(leadership):
+        raise NotStarted
+
+
 def _call_stuck(on_stuck: Callable[[Leadership], object], leadership: Leadership) -> None:
     try:
         check_ignored(on_stuck(leadership), "on_stuck")
-    except Exception:
-        _log.exception("the on_stuck callback of election %r raised an exception", leadership.name)
+    except Exception as error:
+        _log.failure(error, "the on_stuck callback of election %r raised an exception", leadership.name)

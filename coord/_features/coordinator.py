@@ -33,7 +33,8 @@ from coord._features.transactions.registry import Transactions
 from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
-from coord._platform import forks
+from coord._features.work import Wrapper, add_wrapper
+from coord._platform import forks, uwsgi
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
 from coord.options import Options
@@ -106,8 +107,9 @@ class Coordinator:
         one failed. Raises IdentityError if the members belong to another group, and AuthenticationError if either side
         rejects the other's key. A wrong shared secret raises HandshakeFailed, but only at the timeout.
 
-        A client from `coord.open` also raises the errors of a `Node`. It is the only coordinator that can be restarted
-        after `stop`, and it ignores this call while it is running.
+        A client from `coord.open` also raises the errors of a `Node`. Only handles from `coord.open` and
+        `coord.from_env` can be restarted after `stop`, or started while they are running. The latter serves in this
+        process from this call on, but not in its forked children.
         """
         backend_of(self).start(bounded_timeout(timeout))
         return self
@@ -130,7 +132,8 @@ class Coordinator:
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None or self._caller.starter is not None:
-            self.start()
+            with uwsgi.scoped_start():
+                self.start()
         self._caller.running_loop().check()
         return self
 
@@ -181,7 +184,9 @@ class Coordinator:
         running after `timeout` seconds. A timeout of -1 waits forever, and None uses `default_timeout`.
 
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
+        A handle from `coord.from_env` serves from this call on, as after `start`.
         """
+        self._caller.serving.request()
         started, timeout = self._caller.try_start(timeout)
         if not started:
             return False
@@ -552,6 +557,23 @@ class Coordinator:
         so give each long-running loop its own `election`. Raises TypeError for a coroutine or generator function.
         """
         return elections.on_leader(self._caller, fn)
+
+    def wrap_work(self, wrapper: Wrapper) -> Wrapper:
+        """Run all background work inside the context manager that `wrapper(work)` returns. Returns `wrapper`.
+
+        Background work is each scheduled or triggered run, election hook and shard function. `work` is a `Work`.
+        Functions that the application calls itself, as with `once` or `Election.run`, are not wrapped.
+
+        The context manager is entered in the thread or task that runs the function, and receives the function's
+        exception, but cannot suppress it. coord logs that exception before the context manager exits. If the wrapper
+        raises an exception, the work fails.
+
+        Wrappers nest in the order of registration, with the first outermost, and are kept after a fork or restart.
+        Registering the same wrapper again has no effect. Does not block. Raises TypeError if `wrapper` is asynchronous,
+        or cannot be called with one argument.
+        """
+        add_wrapper(self._caller, wrapper)
+        return wrapper
 
     # -- recipes
 

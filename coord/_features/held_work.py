@@ -24,7 +24,7 @@ _CHECK_SECONDS = 1.0
 
 
 class NotStarted(Exception):
-    """An async hook was not started, because its term ended or its lease ran out while it waited for the event loop."""
+    """A hook was not started, because its term or lease ended while it waited for a wrapper or the event loop."""
 
 
 @dataclass(slots=True, eq=False)

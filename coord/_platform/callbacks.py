@@ -73,5 +73,11 @@ def check_ignored(result: object, what: str) -> None:
         check_result(result, what)
 
 
+def discard(awaitable: object) -> None:
+    """Close an unused coroutine, to avoid the "never awaited" warning."""
+    if isinstance(awaitable, Coroutine) and not getattr(awaitable, "cr_await", None):
+        awaitable.close()
+
+
 def _would_not_run(fn: Callable[..., Any], what: str, remedy: str) -> TypeError:
     return TypeError(f"{name_of(fn)} is a coroutine or generator function, so {what} would not run its body. {remedy}")

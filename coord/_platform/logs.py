@@ -16,6 +16,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextvars import Context, copy_context
 
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import ignoring, interrupt_in
@@ -28,6 +29,8 @@ REPEATS_MAX = 5
 REPEAT_SECONDS = 60.0
 #: Maximum number of messages tracked for rate limiting. At the limit, the history is cleared.
 _REMEMBERED_MAX = 1000
+#: Seconds after which a busy writer thread counts as blocked, so that `catch_up` no longer waits for it.
+_BLOCKED_SECONDS = 1.0
 _DROPPED = "%d messages were dropped because a log handler was too slow."
 
 
@@ -53,7 +56,14 @@ class Log:
 
     def exception(self, message: str, *args: object, **fields: object) -> None:
         """Log an error with the traceback of the exception being handled."""
-        self._emit(logging.ERROR, message, args, fields, with_exception=True)
+        self._emit(logging.ERROR, message, args, fields, sys.exc_info()[1])
+
+    def failure(self, error: BaseException, message: str, *args: object) -> None:
+        """Log an exception of the application's function.
+
+        The handlers run in a copy of the current context, where error trackers keep their tags and breadcrumbs.
+        """
+        self._emit(logging.ERROR, message, args, {}, error, copy_context())
 
     def _emit(
         self,
@@ -61,19 +71,19 @@ class Log:
         message: str,
         args: tuple[object, ...],
         fields: dict[str, object],
-        *,
-        with_exception: bool = False,
+        error: BaseException | None = None,
+        context: Context | None = None,
     ) -> None:
         logger = self._logger
         if not logger.isEnabledFor(level):
             return
         caller = sys._getframe(2)
-        raised = sys.exc_info() if with_exception else None
+        raised = None if error is None else (type(error), error, error.__traceback__)
         place = (caller.f_code.co_filename, caller.f_lineno)
         if args and message.startswith("%s: "):
             fields.setdefault("node", args[0])
         record = logger.makeRecord(logger.name, level, *place, message, args, raised, caller.f_code.co_name, fields)
-        _writer.take(logger, record)
+        _writer.take(logger, record, context)
 
 
 def blocking_logger(name: str) -> logging.Logger:
@@ -117,17 +127,19 @@ class _Writer:
         #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
         self._handling = ForkGuard()
         self._ident = 0
-        self._waiting: deque[tuple[logging.Logger, logging.LogRecord]] = deque()
+        self._waiting: deque[tuple[logging.Logger, logging.LogRecord, Context | None]] = deque()
+        #: When the writer thread was started, by the monotonic clock.
+        self.busy_since = 0.0
         self._dropped = 0
         #: The start of each message's rate limit window, and its count. Only the writer thread uses this.
         self._repeats: dict[int, tuple[float, int]] = {}
 
-    def take(self, logger: logging.Logger, record: logging.LogRecord) -> None:
+    def take(self, logger: logging.Logger, record: logging.LogRecord, context: Context | None) -> None:
         if self._pid != os.getpid():
             # This is a forked child. The writer thread does not exist here, and its lock may be held.
             self._reset()
         if len(self._waiting) < WAITING_MAX:
-            self._waiting.append((logger, record))
+            self._waiting.append((logger, record, context))
         else:
             self._dropped += 1
         self._begin()
@@ -145,6 +157,7 @@ class _Writer:
     def _begin(self) -> None:
         """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""
         if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
+            self.busy_since = time.monotonic()
             try:
                 _thread.start_new_thread(self._write, (self._writing,))
             except RuntimeError:
@@ -161,10 +174,10 @@ class _Writer:
                     with self._handling.lock:
                         logging.getLogger("coord").warning(_DROPPED, dropped)
                 if self._waiting:
-                    logger, record = self._waiting.popleft()
+                    logger, record, context = self._waiting.popleft()
                     if self._should_write(record):
                         with self._handling.lock:
-                            logger.handle(record)
+                            (Context() if context is None else context).run(logger.handle, record)
         finally:
             self._ident = 0
             writing.release()
@@ -219,3 +232,8 @@ _writer = _Writer()
 def flush(timeout: float) -> None:
     """Wait up to `timeout` seconds for all queued messages to reach the handlers."""
     _writer.flush(timeout)
+
+
+def catch_up() -> None:
+    """Wait briefly for all queued messages to reach the handlers. Returns immediately if a handler is blocked."""
+    _writer.flush(_writer.busy_since + _BLOCKED_SECONDS - time.monotonic())

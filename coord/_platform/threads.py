@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import contextmanager, suppress
+from contextvars import Context
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -405,6 +406,14 @@ class Dispatcher:
 
 
 def attempt(task: Task) -> None:
+    """Run a callback in an empty context, and log its exception.
+
+    The thread's own context may come from the request that started the thread, or from an earlier callback.
+    """
+    Context().run(_attempt, task)
+
+
+def _attempt(task: Task) -> None:
     try:
         task()
     except KeyboardInterrupt:
@@ -412,7 +421,7 @@ def attempt(task: Task) -> None:
     except BaseException as error:
         reraise_interrupt(error)
         # This includes SystemExit and asyncio.CancelledError. One callback must not kill the shared thread.
-        _log.exception("A callback raised an exception. It will be called again for the next event.")
+        _log.failure(error, "A callback raised an exception. It will be called again for the next event.")
 
 
 class _OnDemand:

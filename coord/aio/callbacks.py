@@ -12,13 +12,13 @@ import queue
 import threading
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
-from contextvars import ContextVar
+from collections.abc import Awaitable, Callable
+from contextvars import Context, ContextVar
 from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from coord._platform.callbacks import check_callable, check_ignored, is_async
+from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
 from coord._platform.event_loops import running_event_loop, schedule_on_loop, this_task, when_set
 from coord._platform.logs import Log
 from coord._platform.threads import waiting_for_task
@@ -96,7 +96,7 @@ class Pump:
         was_waiting = self in self._callbacks.busy
         self._callbacks.busy.add(self)
         if (loop := self._callbacks.event_loop) is not None:
-            schedule_on_loop(loop, self._start)
+            Context().run(schedule_on_loop, loop, self._start)  # the caller may be a request
         elif not was_waiting:
             _log.warning(
                 "The async function passed to %s cannot run until the coordinator is used from an event loop.",
@@ -112,14 +112,15 @@ class Pump:
     async def _drain(self) -> None:
         while (call := self._take()) is not None:
             # In its own task, so that a callback that raises CancelledError does not prevent the later calls.
-            await asyncio.wait([asyncio.create_task(self._attempt(call))])
+            await asyncio.wait([Context().run(asyncio.create_task, self._attempt(call))])
         self._callbacks.busy.discard(self)
 
     async def _attempt(self, call: Call) -> None:
         try:
             check_ignored(await call(), self._what)
-        except Exception:
-            _log.exception("The function passed to %s failed. It will be called again for the next event.", self._what)
+        except Exception as error:
+            message = "The function passed to %s failed. It will be called again for the next event."
+            _log.failure(error, message, self._what)
 
 
 class QueuedCallback:
@@ -151,16 +152,11 @@ class QueuedCallback:
 
 
 def block_on(
-    result: Any,
-    loop: asyncio.AbstractEventLoop | None,
-    what: str,
-    cancel: threading.Event | None = None,
-    check: Callable[[], None] = lambda: None,
+    result: Any, loop: asyncio.AbstractEventLoop | None, what: str, cancel: threading.Event | None = None
 ) -> Any:
     """Await `result` on `loop` and block the current thread until it completes. A non-awaitable is returned unchanged.
 
     cancel: an event that cancels the awaitable when it is set.
-    check: called on the event loop just before the awaitable starts. It raises an exception to prevent the start.
 
     Raises ClosedError if there is no event loop, or if the event loop closes.
     """
@@ -170,8 +166,6 @@ def block_on(
 
     async def run() -> Any:
         _hook.set((weakref.ref(this_task()), inbox))
-        if not asyncio.isfuture(result):  # a task starts regardless, so the cancellation must reach it
-            check()
         return await result
 
     def start(loop: asyncio.AbstractEventLoop) -> None:
@@ -212,9 +206,3 @@ def hook_thread() -> Callable[[Callable[[], None]], None] | None:
     """
     hook = _hook.get()
     return None if hook is None or (task := hook[0]()) is None or task.done() else hook[1].put
-
-
-def discard(awaitable: object) -> None:
-    """Close an unused coroutine, to avoid the "never awaited" warning."""
-    if isinstance(awaitable, Coroutine) and not getattr(awaitable, "cr_await", None):
-        awaitable.close()

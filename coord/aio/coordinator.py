@@ -14,6 +14,7 @@ from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
 from coord._features.transactions import three_phase
+from coord._features.work import Wrapper
 from coord._platform.callbacks import is_async, name_of
 from coord._platform.clock import clock
 from coord._platform.event_loops import outcome_of
@@ -135,7 +136,7 @@ class Coordinator:
 
     async def __aenter__(self) -> Coordinator:
         self._bridge.callbacks.bind()
-        if not self._is_running():
+        if not self._is_running() or self._caller.serving.awaits_request:
             await self.start(self._start_timeout)
             self._owned = True
         self._blocks += 1
@@ -404,6 +405,14 @@ class Coordinator:
         """
         self.sync.on_leader(elections.elected_hook(self._bridge, fn, "on_leader"))
         return fn
+
+    def wrap_work(self, wrapper: Wrapper) -> Wrapper:
+        """Run all background work inside the context manager that `wrapper(work)` returns. Returns `wrapper`.
+
+        The context manager is synchronous. For a coroutine function, it is entered in the function's task, so it must
+        not block.
+        """
+        return self.sync.wrap_work(wrapper)
 
     # -- recipes
 

@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 from coord._features import election as elections
 from coord._features import leadership as leaderships
 from coord._features.callables import Decorated
-from coord._features.held_work import NotStarted, working_under
+from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, may_work
-from coord._platform.callbacks import check_callable, check_result, name_of
+from coord._features.work import AsyncHook
+from coord._platform.callbacks import check_callable, check_result
 from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
@@ -69,12 +70,12 @@ class Election:
 
     def on_revoked(self, fn: Hook) -> Hook:
         """Call `fn(leadership, reason)` at the end of each term, and return `fn`."""
-        self.sync.on_revoked(self._bridge.callbacks.blocking(fn, "on_revoked"))
+        self.sync.on_revoked(_hook(self._bridge, fn, "on_revoked"))
         return fn
 
     def on_jeopardy(self, fn: Hook) -> Hook:
         """Call `fn(leadership)` when the group has not acknowledged a renewal for some time, and return `fn`."""
-        self.sync.on_jeopardy(self._bridge.callbacks.blocking(fn, "on_jeopardy"))
+        self.sync.on_jeopardy(_hook(self._bridge, fn, "on_jeopardy"))
         return fn
 
     def volunteer(self) -> None:
@@ -253,18 +254,21 @@ class Lead:
                 left.wait()
 
 
-def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callable[[Leadership], object]:
+def _hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
+    """Wrap `fn` in a synchronous hook that is never cancelled."""
+    check_callable(fn, what)
+    bridge.callbacks.bind()
+    return AsyncHook(fn, lambda awaitable, leadership: block_on(awaitable, bridge.callbacks.event_loop, what))
+
+
+def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
     """Wrap `fn` in a synchronous hook. An async `fn` is cancelled when `leadership.stopping` is set."""
     check_callable(fn, what)
     bridge.callbacks.bind()
 
-    def hook(leadership: Leadership) -> object:
-        def check() -> None:
-            if not may_work(leadership):
-                raise NotStarted
-
+    def wait(awaitable: Awaitable[object], leadership: Leadership) -> object:
         try:
-            return block_on(fn(leadership), bridge.callbacks.event_loop, what, leadership.stopping, check)
+            return block_on(awaitable, bridge.callbacks.event_loop, what, leadership.stopping)
         except asyncio.CancelledError:
             if leadership.stopping.is_set():
                 return None
@@ -273,8 +277,7 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> Callab
             "because its event loop ended. Start and stop the coordinator with `async with`."
         )
 
-    hook.__qualname__ = name_of(fn)  # for log messages
-    return hook
+    return AsyncHook(fn, wait)
 
 
 def leader_only(

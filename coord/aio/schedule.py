@@ -12,7 +12,6 @@ from asyncio import CancelledError
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from functools import partial
-from inspect import isawaitable
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -22,12 +21,13 @@ from coord._features.jobs.records import JobRun
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._platform.callbacks import check_result
 from coord.aio.bridge import Bridge
-from coord.aio.callbacks import block_on, discard
+from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJob, async_methods, execute
 
 if TYPE_CHECKING:
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
+    from coord._features.work import WorkCall
 
 T = TypeVar("T")
 
@@ -41,21 +41,19 @@ class _AsyncSchedule(Schedule):
         event_loop = self._callbacks.event_loop
         return event_loop is not None and event_loop.is_running()
 
-    def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
-        result = self.function.invoke((), {}, {"due": self.timetable.moment(due), "hold": hold})
-        if isawaitable(awaitable := result):
+    def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
+        def wait(awaitable: Awaitable[object]) -> None:
             exits: list[SystemExit] = []
-            run.coroutine = weakref.ref(work := _catch_exit(awaitable, exits))
+            run.coroutine = weakref.ref(coroutine := _catch_exit(awaitable, exits))
             try:
-                result = block_on(work, self._callbacks.event_loop, "schedule", hold.lost, hold.check)
+                block_on(coroutine, self._callbacks.event_loop, "schedule", hold.lost)
             except CancelledError:
                 hold.check()
                 raise
-            finally:
-                discard(awaitable)
             if exits:
                 raise exits.pop()
-        return check_result(result, "schedule")
+
+        work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 
 
 async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:

@@ -18,7 +18,7 @@ from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.view import ConfigReader, GroupView
 from coord._consensus.machine.commands import WINDOW
-from coord._features.calls import steps
+from coord._features.calls import steps, unused
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.serving import Serving
 from coord._features.calls.status import Status
@@ -59,8 +59,15 @@ class Starter(Protocol):
     def attach_soon(self) -> None:
         """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
 
-    def expect_start(self) -> None:
-        """Warn later if this process should serve, but has still not started the coordinator. Never blocks."""
+    def reopen(self) -> None:
+        """Make the coordinator start at its next use, even if it has been stopped or is not lazy."""
+
+    def connect_soon(self) -> None:
+        """Start the coordinator in the background, and retry until it runs or is stopped. Never blocks."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the coordinator is neither stopped nor about to start."""
 
     def continue_in_child(self) -> None:
         """Prepare the coordinator to run in a forked child, if it is configured to do so. Called by the fork hook."""
@@ -133,6 +140,8 @@ class Caller:
         self.schedules: dict[str, Any] = {}
         #: The handles of shards that have a function, by name: see `coord._features.recipes.shards.handle`.
         self.shards: dict[str, Any] = {}
+        #: The wrappers of background work, outermost first: see `coord._features.work`.
+        self.work_wrappers: list[Any] = []
         #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
         self.runs_schedules = True
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
@@ -191,10 +200,11 @@ class Caller:
         self._waiting_for_start.append((act, activity, served))
         if self.loop is not None and not self.start_pending:
             self.started()  # another thread has started it meanwhile
-        elif self.starter is not None:
+            return
+        if self.starter is not None:
             self.starter.attach_soon()
-            if served:
-                self.starter.expect_start()
+        if served:
+            unused.expect_start(self)
 
     def activities(self, *, served: bool) -> list[str]:
         """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""

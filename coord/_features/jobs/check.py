@@ -9,7 +9,6 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Protocol
 
-from coord._features.calls.serving import recycling_postponed
 from coord._features.hold import Hold
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
@@ -18,6 +17,8 @@ from coord._features.jobs.plan import SchedulePlan
 from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN
 from coord._features.jobs.rules import Trigger
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.work import Work, WorkCall
+from coord._platform.frameworks import is_due_for_recycling, recycling_postponed
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 
@@ -133,6 +134,8 @@ class ScheduleCheck:
 
     def _can_run(self) -> bool:
         name, is_unreported = self._schedule.name, self._timer.is_unreported
+        if is_due_for_recycling():
+            return False
         if len(self._stuck) >= STUCK_MAX:
             if is_unreported((name, "stuck")):
                 _log.error(
@@ -148,20 +151,27 @@ class ScheduleCheck:
     def _run(self, due: float, run: JobInvocation, may_start: Callable[[float], bool]) -> None:
         schedule, ending = self._schedule, "failed"
 
+        def report(error: BaseException) -> None:
+            if not run.is_cancelled:
+                _log.failure(error, "Schedule %r: the run for %s %s.", schedule.name, run.key, ending or "failed")
+
         def call(hold: Hold) -> None:
             nonlocal ending
             self._timer.on_call(schedule.name, schedule.timetable.after(self._store.now()) or math.inf)
-            schedule.call(due, hold, run)
+            ending = ""  # the call reports its own failure
+            schedule.call(
+                due, hold, run, WorkCall(schedule.caller, Work("schedule", schedule.name), hold.check, report)
+            )
             ending = "finished, but could not be recorded, and may be repeated"
 
         run.on_cancel = self._on_cancel
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
-        except BaseException:
+        except BaseException as error:
             if run.outcome != RAN:
                 raise
-            if not run.is_cancelled:
-                _log.exception("Schedule %r: the run for %s %s.", schedule.name, run.key, ending)
+            if ending:
+                report(error)
             return
         if run.outcome in (RAN, DONE):
             is_pending = not self._ended.locked() and due == self._plan.pending()
@@ -172,5 +182,5 @@ class ScheduleCheck:
     def _is_allowed(self, may_start: Callable[[float], bool]) -> bool:
         # Without this, the last worker could stop before it has updated the timetable's key.
         self._cleanup.enter_context(self._jobs.awaited())
-        stays = self._cleanup.enter_context(recycling_postponed())
-        return stays and self._timer.may_run and may_start(self._store.now())
+        self._cleanup.enter_context(recycling_postponed())
+        return not is_due_for_recycling() and self._timer.may_run and may_start(self._store.now())

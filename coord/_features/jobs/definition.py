@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._consensus.wire.job_summary import summarize
@@ -16,6 +17,7 @@ from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, record_path
 from coord._features.jobs.rules import Put, Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
+from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError
 
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from coord._features.calls.caller import Caller
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
+    from coord._features.work import WorkCall
 
 _log = Log("coord.jobs")
 
@@ -63,9 +66,12 @@ class Schedule:
         """Return whether this process is able to call the function now."""
         return True
 
-    def call(self, due: float, hold: Hold, run: JobInvocation) -> object:
+    def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
         """Call the scheduled function on behalf of the timer, and block until it has finished."""
-        return self.function.call((), {}, due=self.timetable.moment(due), hold=hold)
+        work.run(self._bind(due, hold), partial(check_result, what="schedule"))
+
+    def _bind(self, due: float, hold: Hold) -> Callable[[], Any]:
+        return partial(self.function.invoke, (), {}, {"due": self.timetable.moment(due), "hold": hold})
 
     def new_run(self, due: float, store: CoordinatorStore) -> JobInvocation:
         """Return the `JobInvocation` for the timer's run at `due`."""

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from coord._client.lock_request import NEW, SUBMITTED
 from coord._consensus.wire.shard_layout import Item, Layout, lock_name
 from coord._features.calls.caller import Caller
-from coord._features.candidate import RESIGNED, Candidate
+from coord._features.candidate import RESIGNED, Candidate, check_may_work
 from coord._features.election_term import Term
-from coord._features.held_work import NotStarted, working_under
+from coord._features.held_work import working_under
 from coord._features.hold import request_of
-from coord._features.leadership import Leadership, may_work
-from coord._platform.callbacks import check_ignored
+from coord._features.leadership import Leadership
+from coord._features.work import Work, WorkCall
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord.errors import LeadershipLost
@@ -168,15 +168,16 @@ class ItemCandidate(WorkerCandidate):
         """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
         loop, shard = self._attached_loop, term.leadership
         assert isinstance(shard, Shard)
-        started = loop.clock()
-        try:
-            with working_under(shard), suppress(NotStarted):
-                if may_work(shard):
-                    check_ignored(self._worker.function(shard), "on_assigned")
-        except BaseException as error:
+
+        def report(error: BaseException) -> None:
             if shard.held() or not isinstance(error, LeadershipLost):
                 loop.engine.counters.hook_failed()
-                _log.exception("%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
+                _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
+
+        started = loop.clock()
+        call = WorkCall(self._caller, Work("shard", self._worker.settings.name), partial(check_may_work, shard), report)
+        with suppress(BaseException), working_under(shard):
+            call.run_hook(self._worker.function, "on_assigned", shard)
         if loop.clock() - started >= _RETRY_SECONDS_MAX:
             delay = _RETRY_SECONDS_MIN
         if not term.ending:

@@ -1,0 +1,180 @@
+"""Calls the application's background work inside the wrappers of `Coordinator.wrap_work`, and reports its failures."""
+
+from __future__ import annotations
+
+from asyncio import CancelledError, isfuture
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ContextDecorator, ExitStack
+from contextvars import copy_context
+from dataclasses import dataclass
+from functools import partial
+from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
+from types import TracebackType
+from typing import Any, Literal, TypeVar
+
+from coord._features.callables import signature_of
+from coord._features.calls.caller import Caller
+from coord._features.held_work import NotStarted
+from coord._platform import logs
+from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
+from coord._platform.threads import is_awaited
+
+
+@dataclass(slots=True, frozen=True)
+class Work:
+    """Describes one call of a background function to the wrappers of `Coordinator.wrap_work`."""
+
+    #: "schedule" for a scheduled or triggered run, "election" for a hook, or "shard" for a shard function.
+    kind: Literal["schedule", "election", "shard"]
+    #: The name of the schedule, the election or the shard set.
+    name: str
+
+
+Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
+
+_REMEDY = (
+    "Pass a function that takes a coord.Work and returns a synchronous context manager, such as a generator function "
+    "with @contextlib.contextmanager. It also surrounds coroutine functions."
+)
+
+
+def add_wrapper(caller: Caller, wrapper: Callable[[Work], object]) -> None:
+    """Implement `Coordinator.wrap_work`."""
+    if problem := _problem_of(wrapper):
+        raise TypeError(f"wrap_work cannot use {wrapper!r}, because {problem}. {_REMEDY}")
+    if wrapper not in caller.work_wrappers:
+        caller.work_wrappers.append(wrapper)
+
+
+def _problem_of(wrapper: Any) -> str:
+    if not callable(wrapper) or isinstance(wrapper, ContextDecorator):
+        return "it is not a function"
+    function = implementation(wrapper)
+    is_async_class = hasattr(function, "__aenter__") and not hasattr(function, "__enter__")
+    if is_async(wrapper) or isasyncgenfunction(unwrap(function)) or is_async_class:
+        return "it is asynchronous"
+    if isgeneratorfunction(function):
+        return "it is a generator function"
+    try:
+        # Unlike `contextmanager`, other decorators may supply arguments.
+        signature_of(wrapper, follow_wrapped=isgeneratorfunction(unwrap(function))).bind(None)
+    except TypeError:
+        return "it cannot be called with one argument"
+    return ""
+
+
+class AsyncHook:
+    """A hook or shard function of `coord.aio`, in a form that the synchronous handles accept."""
+
+    def __init__(self, function: Callable[..., object], wait: Callable[[Awaitable[object], Any], object]) -> None:
+        """Wrap `function`. `wait(awaitable, leadership)` blocks until the event loop has awaited the awaitable."""
+        self.function, self.wait = function, wait
+        self.__qualname__ = name_of(function)  # for log messages
+
+    def __call__(self, leadership: object, *arguments: object) -> object:
+        result = self.function(leadership, *arguments)
+        return self.wait(result, leadership) if isawaitable(result) else result
+
+
+class WorkCall:
+    """One call of a background function. It has its own copy of the context, so nothing leaks into the next call."""
+
+    def __init__(
+        self, caller: Caller, work: Work, check: Callable[[], None], report: Callable[[BaseException], None]
+    ) -> None:
+        """Prepare a call.
+
+        check: raises an exception if the function must no longer start. The wrappers do not see `NotStarted`.
+        report: logs an exception of the function or a wrapper. It is called once for each exception, before the
+            surrounding wrappers exit.
+        """
+        self._wrappers, self._work, self._check, self._report = tuple(caller.work_wrappers), work, check, report
+        self._reported: BaseException | None = None
+
+    def run_hook(self, hook: Callable[..., object], what: str, leadership: object, *arguments: object) -> None:
+        """Call `hook(leadership, *arguments)` like `run`. `what` names the hook in error messages."""
+        validate = partial(check_ignored, what=what)
+        if isinstance(hook, AsyncHook):
+            call, wait = partial(hook.function, leadership, *arguments), hook.wait
+            self.run(call, validate, lambda awaitable: wait(awaitable, leadership), is_async(hook.function))
+        else:
+            self.run(partial(hook, leadership, *arguments), validate)
+
+    def run(
+        self,
+        call: Callable[[], Any],
+        validate: Callable[[object], object],
+        wait: Callable[[Awaitable[object]], object] | None = None,
+        in_task: bool = False,
+    ) -> None:
+        """Call the function, and block until it has ended. Any exception is reported, and then raised.
+
+        validate: raises an exception if the function's result shows that it has not done its work.
+        wait: blocks until the event loop has awaited its argument. Without it, the function must be synchronous.
+        in_task: `call` is a coroutine function, so its task enters the wrappers. If another function returns an
+            awaitable, this thread has already entered them, and the task inherits their context.
+        """
+
+        async def finish(awaitable: Awaitable[object] | None) -> None:
+            with ExitStack() as stack:
+                stack.push(self._on_exit_in_task)
+                if not isfuture(awaitable):  # a task starts regardless, so the cancellation must reach it
+                    self._enter(stack, self._wrappers if in_task else (), self._on_exit_in_task)
+                validate(await (call() if awaitable is None else awaitable))
+
+        def start() -> None:
+            with ExitStack() as stack:
+                stack.push(self._on_exit)
+                self._enter(stack, () if in_task else self._wrappers, self._on_exit)
+                result = None if in_task else call()
+                if wait is None or not (in_task or isawaitable(result)):
+                    validate(result)
+                else:
+                    stack.callback(discard, result)
+                    stack.callback(discard, work := finish(result))
+                    wait(work)
+
+        try:
+            copy_context().run(start)
+        finally:
+            self._reported = None  # its traceback refers to this object
+
+    def _enter(self, stack: ExitStack, wrappers: tuple[Any, ...], on_exit: Callable[..., None]) -> None:
+        self._check()
+        for wrapper in wrappers:
+            manager = wrapper(self._work)
+            if not isinstance(manager, AbstractContextManager):
+                discard(manager)
+                kind = "an asynchronous" if isinstance(manager, AbstractAsyncContextManager) else "not a"
+                raise TypeError(
+                    f"The {self._work.kind} {self._work.name!r} was not run, because the wrapper {name_of(wrapper)} "
+                    f"returned {manager!r}, which is {kind} context manager. {_REMEDY}"
+                )
+            manager.__enter__()
+            stack.push(partial(_leave, manager))
+            stack.push(on_exit)
+            self._check()  # the wrapper may have blocked
+
+    def _on_exit(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if error is not None and error is not self._reported and not isinstance(error, NotStarted):
+            self._reported = error
+            self._report(error)
+            if self._wrappers and not is_awaited():
+                logs.catch_up()  # a copy of the context does not keep a wrapper's span or transaction open
+
+    def _on_exit_in_task(self, kind: object, error: BaseException | None, trace: object) -> None:
+        # The waiting thread decides whether a cancellation is a failure.
+        if not isinstance(error, CancelledError | GeneratorExit):
+            self._on_exit(kind, error, trace)
+
+
+def _leave(
+    manager: AbstractContextManager[object],
+    kind: type[BaseException] | None,
+    error: BaseException | None,
+    trace: TracebackType | None,
+) -> None:
+    """Exit a wrapper. Its result is ignored, because suppressing the exception would record a failure as a success."""
+    if isinstance(error, NotStarted):
+        kind = error = trace = None
+    manager.__exit__(kind, error, trace)

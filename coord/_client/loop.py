@@ -28,7 +28,7 @@ from coord._client.engine import Engine
 from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._client.shared_thread import Guest, Iterations, share
-from coord._platform import logs
+from coord._platform import logs, uwsgi
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
@@ -175,6 +175,7 @@ class Loop:
         """Start the thread, and wait until the engine is running. Raise any startup error, or Unavailable on
         timeout."""
         refuse_eventlet()
+        uwsgi.check_threads()
         timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
         start_thread(self._thread, deadline)

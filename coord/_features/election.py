@@ -448,7 +448,7 @@ def leader_only(
         if known is None:
             own.volunteer()
             handles = [own]
-        if caller.loop is not None and _leadership_of(handles) is None:
+        if caller.loop is not None and leadership_of(handles) is None:
             loop = caller.running_loop()
             if known is None or first[0] is not loop:
                 first = loop, loop.clock() + min(_FIRST_SECONDS, caller.default_timeout)
@@ -456,7 +456,7 @@ def leader_only(
             for handle in handles:
                 if (seconds := first[1] - loop.clock()) > 0:
                     handle._candidate.await_answer(loop, seconds)
-        return _leadership_of(handles)
+        return leadership_of(handles)
 
     def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
         decorated = Decorated(fn, "leader_only", ("leadership",), own.name)
@@ -481,7 +481,7 @@ def leader_only(
     return decorate
 
 
-def _leadership_of(handles: list[Election]) -> Leadership | None:
+def leadership_of(handles: list[Election]) -> Leadership | None:
     return next((found for handle in handles if (found := handle._candidate.leadership()) is not None), None)
 
 

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from coord._platform import gil, green_threads
+from coord._platform import gil, green_threads, uwsgi
 
 T = TypeVar("T")
 
@@ -28,6 +28,9 @@ T = TypeVar("T")
 _LOCK_WAIT_SECONDS = 1.0
 #: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
 _POSTPONING_SECONDS = 0.25
+#: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
+#: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
+SETTLE_SECONDS = 1.0
 
 
 class ForkAware(Protocol):
@@ -118,6 +121,7 @@ def install_hooks() -> None:
         os.register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
         )
+        uwsgi.after_fork(run_missed_hooks)
 
 
 def run_missed_hooks() -> None:
@@ -135,8 +139,8 @@ def unregister(obj: ForkAware) -> None:
     _started.discard(obj)
 
 
-def call_later_in_child(seconds: float, function: Callable[[], None]) -> None:
-    """Call `function` on a new thread after `seconds`. Use this from a fork hook in the child.
+def call_later(seconds: float, function: Callable[[], None]) -> None:
+    """Call `function` on a new thread after `seconds`. Safe in a child's fork hook.
 
     Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
     single-threaded process.

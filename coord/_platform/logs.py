@@ -16,8 +16,10 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, copy_context
 
+from coord._platform import uwsgi
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.strings import printable, printable_lines
@@ -158,12 +160,13 @@ class _Writer:
         """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""
         if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
             self.busy_since = time.monotonic()
-            try:
-                _thread.start_new_thread(self._write, (self._writing,))
-            except RuntimeError:
-                # At the thread limit, risk a slow handler. Otherwise even the reports of that limit would be lost.
-                with ignoring(Exception):  # a failing handler must not stop the member
-                    self._write(self._writing)
+            with suppress(RuntimeError):
+                if not uwsgi.forks_without_hooks():
+                    _thread.start_new_thread(self._write, (self._writing,))
+                    return
+            # Without a thread, risk a slow handler. Otherwise even the reports of the thread limit would be lost.
+            with ignoring(Exception):  # a failing handler must not stop the member
+                self._write(self._writing)
 
     def _write(self, writing: threading.Lock) -> None:
         self._ident = threading.get_ident()

@@ -1,4 +1,4 @@
-"""A lifespan for ASGI applications that have none, such as Django's.
+"""The plugins for ASGI applications: `lifespan` for FastAPI and Starlette, and `with_lifespan` for any other.
 
 After a graceful shutdown, uvicorn terminates its process with the signal that it received. That skips Python's exit
 handlers, so only the lifespan can let coord's running work finish.
@@ -7,22 +7,84 @@ handlers, so only the lifespan can let coord's running work finish.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from inspect import isawaitable
 from typing import Any
 
 import coord.aio
-from coord._features.coordinator import Coordinator
+from coord._features import finishing
+from coord._features.calls.caller import caller_of
+from coord._platform.shutdown import FINISH_SECONDS
+from coord.aio.bridge import bridge_of
+from coord.contrib._plugin import Handle, restartable, serve_in_background
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]
+Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 
 
-def with_lifespan(application: Application, coordinator: Coordinator | coord.aio.Coordinator) -> Application:
+def lifespan(here: Handle, own: Lifespan | None = None) -> Lifespan:
+    """Return a lifespan that runs the background work of `here`: `FastAPI(lifespan=lifespan(here))`.
+
+    own: the application's own lifespan, whose state is passed on. It can use `here` at both ends. Background work
+        starts after its startup, and gets 20 s to finish before its shutdown. With None, the application's `on_event`
+        handlers take its place.
+
+    If the group is unavailable, the worker logs a warning and keeps retrying. Raises TypeError unless `here` comes from
+    `from_env` or `open`.
+    """
+    caller, handle = caller_of(restartable(here)), _async(here)
+    if own is not None and not callable(own):
+        raise TypeError(f"own={own!r} is not a lifespan. Pass the function, without calling it.")
+
+    @asynccontextmanager
+    async def run(app: Any) -> AsyncIterator[Any]:
+        bridge_of(handle).callbacks.bind(replace=True)
+        caller.serving.suspend("the application is starting")
+        try:
+            if caller.starter is not None:
+                caller.starter.reopen()  # tests run the lifespan repeatedly
+            async with (own or _event_handlers)(app) as state:
+                caller.serving.suspend("")
+                serve_in_background(caller)
+                try:
+                    yield state
+                finally:
+                    caller.serving.suspend("the application is stopping")
+                    if caller.loop is not None and not caller.start_pending:
+                        await bridge_of(handle).end_work(finishing.finish, caller, FINISH_SECONDS)
+        finally:
+            await handle.stop()
+            caller.serving.suspend("")
+
+    return run
+
+
+@asynccontextmanager
+async def _event_handlers(app: Any) -> AsyncIterator[None]:
+    """Call the `on_event` handlers, which FastAPI ignores in an application that has a lifespan."""
+
+    async def call(event: str) -> None:
+        for handler in getattr(getattr(app, "router", app), event, ()):
+            if isawaitable(result := handler()):
+                await result
+
+    await call("on_startup")
+    yield
+    await call("on_shutdown")
+
+
+def _async(here: Handle) -> coord.aio.Coordinator:
+    return here if isinstance(here, coord.aio.Coordinator) else coord.aio.Coordinator(here)
+
+
+def with_lifespan(application: Application, coordinator: Handle) -> Application:
     """Return an ASGI application that starts `coordinator` with the server, and stops it at shutdown.
 
-    `coordinator` must come from `coord.open` or `coord.aio.open`. If it cannot start, the server's startup fails.
-    `application` receives no lifespan events, so if it has its own lifespan, start and stop the coordinator there.
+    `coordinator` must come from `from_env` or `open`. If it cannot start, the server's startup fails. `application`
+    receives no lifespan events, so use `lifespan` instead if it has its own.
     """
-    here = coordinator if isinstance(coordinator, coord.aio.Coordinator) else coord.aio.Coordinator(coordinator)
+    here = _async(coordinator)
 
     async def wrapped(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":

@@ -1,4 +1,6 @@
-"""A scheduler that lets `celery beat` run on every host while each task is sent only once.
+"""The plugin for Celery workers, `serve`, and a scheduler for `celery beat`.
+
+The scheduler lets beat run on every host while each task is sent only once:
 
     celery -A app beat -S coord.contrib.celery.LeaderScheduler
     app.conf.coordinator = "coordination:here"  # the coordinator's import path, or the coordinator itself
@@ -17,6 +19,7 @@ import hashlib
 from datetime import datetime, tzinfo
 from typing import Any
 
+from celery import signals
 from celery.beat import Scheduler
 from celery.utils.imports import import_from_cwd, symbol_by_name
 from celery.utils.log import get_logger
@@ -25,14 +28,53 @@ import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._features.election import Election
+from coord._features.election import Election, leadership_of
 from coord._features.leadership import Leadership
+from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
 
 _logger = get_logger("celery.beat")
 
 #: Seconds between checks of whether this process is the leader.
 _POLL_SECONDS = 1.0
+
+
+def serve(app: Any, here: Handle | str) -> None:
+    """Run the background work of `here` in the main process of each `celery worker` of `app`. Never blocks.
+
+    Pool processes, beat, other commands and programs that send tasks do not serve. A warm shutdown starts no more runs,
+    and lets the running work finish. If the group is unavailable, the worker logs a warning and keeps retrying.
+
+    here: a result of `coord.from_env` or `coord.open`, or its import path, such as "coordination:here". Raises
+        TypeError for any other object.
+    """
+    if not isinstance(here, str):
+        restartable(here)
+    started: list[Coordinator] = []
+
+    def on_ready(sender: Any, **details: object) -> None:
+        if sender.app is app:
+            started.append(restartable(_imported(here)))
+            caller_of(started[-1]).serving.suspend("")
+            serve_in_background(caller_of(started[-1]))
+
+    def on_shutting_down(**details: object) -> None:
+        # The remaining tasks may still use the coordinator, so it stops later.
+        for each in started:
+            caller_of(each).serving.suspend("its Celery worker is shutting down")
+
+    def on_shutdown(**details: object) -> None:
+        while started:
+            started.pop().stop()
+
+    signals.worker_ready.connect(on_ready, weak=False)
+    signals.worker_shutting_down.connect(on_shutting_down, weak=False)
+    signals.worker_shutdown.connect(on_shutdown, weak=False)
+
+
+def _imported(here: object) -> Any:
+    # Also search the working directory, as Celery does for the app itself.
+    return symbol_by_name(here, imp=import_from_cwd) if isinstance(here, str) else here
 
 
 class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
@@ -43,25 +85,23 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
 
     def __init__(self, app: Any, *arguments: Any, lazy: bool = False, **keywords: Any) -> None:
         self._election: Election | None = None
-        self._leadership: Leadership | None = None
+        self._was_leader = False
         #: The leadership under which `schedule` was read.
         self._read_under: Leadership | None = None
         super().__init__(app, *arguments, lazy=lazy, **keywords)
         if lazy:
             return  # Celery creates a lazy instance only to print it
-        found = app.conf.get("coordinator")
-        # Also search the working directory, as Celery does for the app itself.
-        found = symbol_by_name(found, imp=import_from_cwd) if isinstance(found, str) else found
+        found = _imported(app.conf.get("coordinator"))
         self._coordinator = found.sync if isinstance(found, coord.aio.Coordinator) else found
         if not isinstance(self._coordinator, Coordinator):
             raise TypeError('app.conf.coordinator must be a coordinator or an import path such as "module:name"')
-        election = self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
-        election.on_elected(self._elected)
-        election.on_revoked(self._revoked)
-        if caller_of(self._coordinator).loop is None and found is not self._coordinator:
+        # It has no hooks, because those would run only in a process that serves.
+        self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
+        caller = caller_of(self._coordinator)
+        if caller.loop is None and not caller.start_pending and found is not self._coordinator:
             self._coordinator.start()  # beat has no event loop in which `async with` would start it
-        caller_of(self._coordinator).await_start(-1)
-        election.volunteer()
+        caller.await_start(-1)
+        self._election.volunteer()
 
     def setup_schedule(self) -> None:
         # The base class uses the opposite order, in which the merge removes `celery.backend_cleanup` again.
@@ -71,7 +111,10 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
     def tick(self, *arguments: Any, **keywords: Any) -> float:
         """Send due tasks, and return the seconds until the next tick. Coord errors are retried on the next tick."""
         leadership = self._leadership
-        if leadership is None or not leadership.held():
+        if self._was_leader != (leadership is not None):
+            self._was_leader = not self._was_leader
+            _logger.info("beat: %s", "elected leader, sending due tasks" if leadership else "no longer the leader")
+        if leadership is None:
             return _POLL_SECONDS
         try:
             if leadership is not self._read_under:
@@ -102,13 +145,9 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
     def info(self) -> str:
         return "    . scheduler -> active only while leader"
 
-    def _elected(self, leadership: Leadership) -> None:
-        _logger.info("beat: elected leader, sending due tasks")
-        self._leadership = leadership
-
-    def _revoked(self, leadership: Leadership, reason: str) -> None:
-        _logger.info("beat: no longer the leader: %s", reason)
-        self._leadership = None
+    @property
+    def _leadership(self) -> Leadership | None:
+        return None if self._election is None else leadership_of([self._election])
 
     def _read(self, leadership: Leadership) -> None:
         """Load the previous leader's state, delete removed entries, and store the start time of each new entry."""

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from coord._features.calls import unused
+
 if TYPE_CHECKING:
     from coord.node import Node
     from coord.testing.group import Group
@@ -35,6 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
+    unused.is_testing = True
 
 
 @pytest.hookimpl(hookwrapper=True)

@@ -1,4 +1,4 @@
-"""The lifecycle of a `coord.open` handle: lazy startup, restarts, and continuing in a forked child.
+"""The lifecycle of a restartable handle: lazy startup, restarts, and continuing in a forked child.
 
 A run lasts from a start to a stop, in one process. A restart and a fork both prepare the next run with
 `Caller.reset_run`.
@@ -14,9 +14,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
-from coord._features.calls import serving
 from coord._features.calls.caller import Caller
-from coord._platform import forks
+from coord._platform import forks, uwsgi
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, start_thread, wait_for, wait_in_slices
@@ -26,11 +25,8 @@ _log = Log("coord.host")
 
 #: The timeout in seconds for a stop that was requested during a start.
 _STOP_SECONDS = 5.0
-#: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
-#: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
-_ATTACH_DELAY = 1.0
-#: The longest pause between two attempts to attach in the background, in seconds.
-_RETRY_MAX = 30.0
+#: The first and the longest pause between two attempts to start in the background, in seconds.
+_RETRY_MIN, _RETRY_MAX = 1.0, 30.0
 
 
 class RestartableBackend(Protocol):
@@ -80,7 +76,7 @@ class Lifecycle:
     def _forget_threads(self) -> None:
         #: The id of the thread that is starting the coordinator, or 0.
         self._starting = 0
-        self._attaching = self._expecting = False
+        self._attaching = False
         #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
         self._deferred: dict[None, _DeferredStart] = {}
         #: One item for each call of `stop` in progress.
@@ -107,6 +103,11 @@ class Lifecycle:
         """Start or restart the coordinator, unless it is running."""
         forks.run_missed_hooks()
         self._caller.serving.inherited = False
+        if uwsgi.defers_start() and not self._caller.serving.explicit:
+            self._leave_to_workers()
+            return
+        uwsgi.check_threads()
+        self._caller.serving.request()
         with self._startup_lock(timeout) as deadline:
             if self._stopped and not self._starting:
                 if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
@@ -115,6 +116,19 @@ class Lifecycle:
             elif self._caller.loop is None and not self._starting:
                 self._begin(deadline)
         self._caller.running_loop().check()
+
+    def _leave_to_workers(self) -> None:
+        """Make each forked child behave as if this process had started the coordinator."""
+        self.reopen()
+        self._inherited = True
+        _log.info("%s starts in uWSGI's workers, because a thread in the master could hang them.", self._caller.name)
+
+    def reopen(self) -> None:
+        """Make the coordinator start at its next use, even if it has been stopped or is not lazy."""
+        if self._stopped:
+            self._stopped = False
+            self._reset_run(forked=False)
+        self._caller.start_pending |= self._caller.loop is None
 
     def start_if_waiting(self, seconds: float) -> bool:
         caller = self._caller
@@ -126,6 +140,7 @@ class Lifecycle:
 
     def _await_deferred(self, seconds: float) -> bool:
         """Start the coordinator on another thread, so that calls with short timeouts do not abort each attempt."""
+        uwsgi.check_threads()
         deadline, new, name = clock() + seconds, _DeferredStart(), self._caller.name
         new.thread = threading.Thread(target=self._run_deferred, args=(new,), name=f"coord-start-{name}", daemon=True)
         try:
@@ -224,28 +239,20 @@ class Lifecycle:
         self._inherited = caller.serving.inherited = inherited
         forks.register(caller)
         if inherited and (caller.activities(served=True) or caller.activities(served=False)):
-            forks.call_later_in_child(_ATTACH_DELAY, self._resume_activities)
+            forks.call_later(forks.SETTLE_SECONDS, self._resume_activities)
 
     def attach_soon(self) -> None:
-        if self._inherited and self._caller.start_pending and not self._attaching:
+        if self._inherited and not uwsgi.forks_without_hooks():
+            self.connect_soon()
+
+    def connect_soon(self) -> None:
+        if self._caller.start_pending and not self._attaching:
             self._attaching = True
             threading.Thread(target=self._attach, name=f"coord-attach-{self._caller.name}", daemon=True).start()
 
-    def expect_start(self) -> None:
-        # Elsewhere a handle that is never used is normal, as in a script that only imports the application.
-        if not self._expecting and serving.is_under_gunicorn():
-            self._expecting = True
-            forks.call_later_in_child(serving.UNSERVED_SECONDS, self._warn_if_unstarted)
-
-    def _warn_if_unstarted(self) -> None:
-        caller = self._caller
-        work = caller.activities(served=True)
-        if work and not (self._inherited or self._starting or self._stopped) and serving.gunicorn_worker() is not None:
-            _log.warning(
-                "%s declares %s, but runs none of this work, because its coordinator has not started. Call start() "
-                "when the application is loaded, or remove lazy=True.",
-                *(caller.name, ", ".join(work)),
-            )
+    @property
+    def is_idle(self) -> bool:
+        return not (self._attaching or self._starting or self._stopped)
 
     def _resume_activities(self) -> None:
         caller = self._caller
@@ -258,18 +265,19 @@ class Lifecycle:
         elif others and not self._starting:
             # Such a child usually does a task for its parent. It should not become a leader or run the member unasked.
             _log.warning(
-                "%s: background work is paused until this multiprocessing child uses its coord.open handle: %s. "
+                "%s: background work is paused until this multiprocessing child uses its coordinator: %s. "
                 "Call start() in the child to resume the work, or stop() if the child does not need it.",
                 *(caller.name, ", ".join(others)),
             )
 
     def _attach(self) -> None:
-        caller, pause = self._caller, _ATTACH_DELAY
+        caller, pause = self._caller, _RETRY_MIN
         while caller.start_pending and not self._stopped:
             try:
                 self._start_if_pending()
             except Exception as error:
                 if not self._stopped:
-                    _log.warning("%s: cannot attach after the fork, retrying in %g s: %s", caller.name, pause, error)
+                    _log.warning("%s: cannot start, retrying in %g s: %s", caller.name, pause, error)
                     time.sleep(pause)
                     pause = min(2 * pause, _RETRY_MAX)
+        self._attaching = False

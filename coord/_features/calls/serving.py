@@ -1,24 +1,19 @@
 """Decides whether this process serves, which means that it runs schedules, leader hooks and shard functions.
 
-A process serves unless it is told not to, or its framework says that it is not a long-lived worker. A process that does
-not serve keeps checking that another process does.
+A handle from `coord.from_env` serves only where it is told to. Any other coordinator serves unless it is told not to,
+or `coord._platform.frameworks` knows that the process is not a long-lived worker. A process that does not serve keeps
+checking that another process does.
 """
 
 from __future__ import annotations
 
-import gc
 import math
 import os
 import random
-import sys
-import traceback
-import weakref
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from coord._platform import forks
+from coord._platform import forks, frameworks
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 
@@ -35,13 +30,6 @@ UNSERVED_SECONDS = 15.0
 _CHILD_SECONDS = 3.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
-#: The modules whose processes run tasks for their parent.
-_POOLS = ("multiprocessing.pool", "multiprocessing.managers", "concurrent.futures.process", "billiard.pool")
-#: Management commands that end by themselves. A custom command may be a worker.
-_DJANGO_COMMANDS = frozenset(
-    """check clearsessions collectstatic createsuperuser dbshell dumpdata loaddata makemigrations migrate shell
-    shell_plus showmigrations""".split()  # noqa: SIM905
-)
 
 
 class Exemption(NamedTuple):
@@ -55,7 +43,7 @@ class Exemption(NamedTuple):
     hands_back: bool = False
 
 
-class Work(Protocol):
+class ServedWork(Protocol):
     """Background work that runs only while `Serving.active` is true."""
 
     def serving_changed(self) -> None:
@@ -66,7 +54,7 @@ class Work(Protocol):
 
 
 class Serving:
-    """Whether one coordinator serves. Only the loop's thread calls `add`, and the methods of its `Work`."""
+    """Whether one coordinator serves. Only the loop's thread calls `add`, and the methods of its work."""
 
     def __init__(self) -> None:
         """Raises ConfigurationError if COORD_SERVE is invalid."""
@@ -74,21 +62,28 @@ class Serving:
             raise ConfigurationError(f"{_VARIABLE}={value!r} is invalid. Set it to 1, 0 or auto.")
         #: The `serve` argument of `coord.open`.
         self.argument: bool | None = None
+        #: Serve only after `request`, or if COORD_SERVE is set. This is the rule of `coord.from_env`.
+        self.explicit = False
+        #: The process that has called `request`, and why a plugin keeps it from serving for now.
+        self._requested_in, self._suspended = 0, ""
         #: Set by `coord.testing`, so that results do not depend on the test runner's processes or environment.
         self.always = False
         #: The coordinator was running when this process was forked, and this process has not called `start`.
         self.inherited = False
+        frameworks.flask_command()  # other threads cannot find it
         self.reset()
 
     def reset(self) -> None:
         """Drop the state of the previous run of the coordinator."""
         self._loop: Loop | None = None
-        self._work: dict[Work, None] = {}
+        self._work: dict[ServedWork, None] = {}
         self._exemption: Exemption | None = None
         #: The exemption that is ignored because the work had no server.
         self._waived: Exemption | None = None
         self._check_at, self._unserved_since = -math.inf, math.inf
         self._wake_at = -math.inf
+        #: `coord._features.calls.unused` is waiting to see whether the coordinator starts.
+        self.expects_start = False
         #: The work that was last reported as having no server.
         self.unserved: list[str] = []
 
@@ -97,19 +92,66 @@ class Serving:
         """Whether work may run. Valid once the work has been added."""
         return self._exemption is None
 
+    @property
+    def awaits_request(self) -> bool:
+        """Whether this process has yet to be told to serve, although its coordinator may be running."""
+        return self.explicit and self._requested_in != os.getpid()
+
+    @property
+    def wanted(self) -> bool | None:
+        """The setting of COORD_SERVE, or else of the `serve` argument."""
+        value = os.environ.get(_VARIABLE, "")
+        return _VALUES.get(value.lower()) if value else self.argument
+
+    def request(self) -> None:
+        """Tell this process to serve. A forked child does not inherit the request. Never blocks."""
+        if not self.awaits_request:
+            return
+        self._requested_in = os.getpid()
+        if self.wanted is not False and (master := frameworks.master()) is not None:
+            _log.warning(
+                "The background work will run in the server's master instead of its workers, where a reload cuts it "
+                "off (%s). Replace start() with coord.contrib.wsgi.serve(here).",
+                master.reason,
+            )
+        self._apply_soon()
+
+    def suspend(self, reason: str) -> None:
+        """Start no work until this is called with an empty `reason`. Safe in a signal handler."""
+        self._suspended = reason
+        self._apply_soon()
+
+    def _apply_soon(self) -> None:
+        if (loop := self._loop) is not None and loop.running:
+            loop.post(partial(self._apply, loop))
+
     def exemption(self) -> Exemption | None:
         """Return why this process does not serve, or None if it serves."""
+        if self._suspended:
+            return Exemption(self._suspended)
         if self.always:
             return None
-        value = os.environ.get(_VARIABLE, "")
-        wanted = _VALUES.get(value.lower()) if value else self.argument
-        if wanted is not None:
-            return None if wanted else Exemption(f"{_VARIABLE}={value} is set" if value else "it has serve=False")
+        if (wanted := self.wanted) is False:
+            return Exemption(f"{_VARIABLE}=0 is set" if os.environ.get(_VARIABLE) else "it has serve=False")
+        if self.explicit:
+            return self._explicit_exemption(wanted)
+        if wanted:
+            return None
         if self.inherited and forks.is_multiprocessing_child():
             return Exemption("it is a multiprocessing child that has not called start()", _CHILD_SECONDS)
-        return _gunicorn_master() or _task_child() or _django_command()
+        if (role := frameworks.role()) is None:
+            return None
+        seconds = {"master": UNSERVED_SECONDS, "child": _CHILD_SECONDS}.get(role.kind, math.inf)
+        return Exemption(role.reason, seconds, hands_back=role.kind == "master")
 
-    def add(self, work: Work, loop: Loop) -> None:
+    def _explicit_exemption(self, wanted: bool | None) -> Exemption | None:
+        if self.awaits_request and not wanted:
+            return Exemption("neither start() nor a plugin has told it to serve")
+        # A reloader runs the same code as its child, and the variable reaches every process of a server.
+        excluded = ("supervisor", "master", "child") if self.awaits_request else ("supervisor",)
+        return Exemption(role.reason) if (role := frameworks.role()) and role.kind in excluded else None
+
+    def add(self, work: ServedWork, loop: Loop) -> None:
         if not loop.running:
             return
         if self._loop is not loop:
@@ -120,7 +162,7 @@ class Serving:
         self._work[work] = None
         self._keep_awake(loop)
 
-    def discard(self, work: Work) -> None:
+    def discard(self, work: ServedWork) -> None:
         self._work.pop(work, None)
 
     def _apply(self, loop: Loop) -> None:
@@ -145,12 +187,12 @@ class Serving:
         self._apply(loop)
         self._keep_awake(loop)
         checks = not self.active or (self._waived is not None and self._waived.hands_back)
-        if checks and (self._work or self.unserved) and loop.clock() >= self._check_at:
+        if checks and not self._suspended and (self._work or self.unserved) and loop.clock() >= self._check_at:
             self._check_at, thread = math.inf, loop.executor("serving")
             thread.run(partial(self._check, loop, list(self._work)))
             thread.close()
 
-    def _check(self, loop: Loop, work: list[Work]) -> None:
+    def _check(self, loop: Loop, work: list[ServedWork]) -> None:
         """Look for work without a server. Runs on a separate thread, because the queries block."""
         unserved = None
         try:
@@ -189,7 +231,7 @@ class Serving:
             if unserved != self.unserved:
                 _log.warning(
                     "No process serves %s. %s declares this work but does not run it, because %s. Start a worker "
-                    "that declares it, or set COORD_SERVE=1 if this process should run it.",
+                    "that serves it. If this process should, add a plugin from coord.contrib or set COORD_SERVE=1.",
                     *arguments,
                 )
             self._set_unserved(loop, unserved)
@@ -198,109 +240,3 @@ class Serving:
         if unserved != self.unserved:
             self.unserved = unserved
             loop.engine.counters.changed()
-
-
-# -- what frameworks say about this process
-
-
-def _gunicorn_master() -> Exemption | None:
-    for arbiter in _instances("gunicorn.arbiter", "Arbiter") if is_under_gunicorn() else ():
-        # The arbiter has no `pid` while it preloads the application.
-        if getattr(arbiter, "pid", os.getpid()) == os.getpid():
-            # The reasons differ so that a fallback during a slow preload ends when the workers start.
-            reason = "it is gunicorn's master" if arbiter.WORKERS else "gunicorn's master has no workers yet"
-            return Exemption(reason, UNSERVED_SECONDS, hands_back=True)
-    return None
-
-
-def _task_child() -> Exemption | None:
-    for name in ("multiprocessing.process", "billiard.process"):
-        if (current := getattr(sys.modules.get(name), "current_process", None)) is None:
-            continue
-        if _target_module(current()) in _POOLS:
-            return Exemption("it is a pool process", _CHILD_SECONDS)
-    # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
-    process = sys.modules.get("multiprocessing.process")
-    if process is not None and hasattr(process, "parent_process") and process.parent_process() is None:
-        main = getattr(sys.modules.get("__main__"), "__name__", "")
-        if main == "__mp_main__" or _is_importing_main(process.current_process()):
-            return Exemption("multiprocessing has only imported the main module in it")
-    # RQ sets the variable in the parent too.
-    if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in _instances("rq.worker", "BaseWorker")):
-        return Exemption("it runs a single RQ job", _CHILD_SECONDS)
-    return None
-
-
-def _target_module(process: object) -> str:
-    """Return the module of the function that `process` runs. No public attribute identifies a pool's process."""
-    return getattr(getattr(process, "_target", None), "__module__", "")
-
-
-def _is_importing_main(process: object) -> bool:
-    """Return whether a spawned child is still importing the main module. multiprocessing has no public API for this."""
-    return getattr(process, "_inheriting", False)
-
-
-def _django_command() -> Exemption | None:
-    command = sys.argv[1] if "django.core.management" in sys.modules and len(sys.argv) > 1 else ""
-    if not os.path.basename(sys.argv[0] if command else "").startswith(("manage", "django-admin", "__main__")):
-        return None
-    if command.startswith("runserver") and "--noreload" not in sys.argv and os.environ.get("RUN_MAIN") != "true":
-        return Exemption("it is the autoreloader of runserver")
-    return Exemption(f"it runs Django's {command} command") if command in _DJANGO_COMMANDS else None
-
-
-def is_under_gunicorn() -> bool:
-    """Return whether this process may be gunicorn's master or one of its workers. Safe in a fork hook."""
-    return "gunicorn.arbiter" in sys.modules and os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
-
-
-def gunicorn_worker() -> Any:
-    """Return gunicorn's object for this process, or None if the process is not a gunicorn worker."""
-    workers = _instances("gunicorn.workers.base", "Worker") if is_under_gunicorn() else ()
-    return next((worker for worker in workers if worker.pid == os.getpid()), None)
-
-
-_found: dict[tuple[int, type], list[weakref.ref[Any]]] = {}
-
-
-def _instances(module: str, name: str) -> list[Any]:
-    """Return the instances of a framework's class, without importing the framework.
-
-    Neither gunicorn nor RQ has a global that refers to them. The search scans the heap, so it runs once per process.
-    """
-    if (base := getattr(sys.modules.get(module), name, None)) is None:
-        return []
-    if (key := (os.getpid(), base)) not in _found:
-        classes = [base]
-        for each in classes:
-            classes += each.__subclasses__()
-        candidates = gc.get_referrers(*classes)
-        # The scan misses objects that were created before a `gc.freeze()`, but their methods are on a stack.
-        for top in sys._current_frames().values():
-            for frame, _ in traceback.walk_stack(top):
-                if str(frame.f_globals.get("__name__")).partition(".")[0] == module.partition(".")[0]:
-                    candidates += frame.f_locals.values()
-        _found[key] = [weakref.ref(obj) for obj in candidates if type(obj) in classes]
-    return [obj for reference in _found[key] if (obj := reference()) is not None]
-
-
-_recycling = forks.ForkGuard()
-
-
-@contextmanager
-def recycling_postponed() -> Iterator[bool]:
-    """Keep gunicorn's `max_requests` from ending this worker during the block. Yields False if it is already exiting.
-
-    gunicorn replaces a worker only after it has exited, so a worker that waited for a run would stall the server.
-    """
-    if (worker := gunicorn_worker()) is None:
-        yield True
-        return
-    with _recycling.lock:
-        worker.max_requests += sys.maxsize
-    try:
-        yield worker.alive
-    finally:
-        with _recycling.lock:
-            worker.max_requests -= sys.maxsize

@@ -16,7 +16,7 @@ import billiard.pool
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from coord._features.calls import serving
+from coord._platform import frameworks
 from coord.metrics import collector
 from coord.transports import link
 from support.checkout import search_path
@@ -25,8 +25,8 @@ from support.waiting import MAX_WAIT
 
 
 def test_billiard():
-    with relies_on("billiard.Process._target", serving._target_module):
-        assert serving._target_module(billiard.Process(target=billiard.pool.Worker)) in serving._POOLS
+    with relies_on("billiard.Process._target", frameworks._target_module):
+        assert frameworks._target_module(billiard.Process(target=billiard.pool.Worker)) in frameworks._POOLS
 
 
 def test_prometheus_client(monkeypatch):
@@ -82,7 +82,7 @@ def check_tooz():
 
 SPAWN = """
 from multiprocessing import current_process, get_context
-from coord._features.calls.serving import _is_importing_main, _target_module
+from coord._platform.frameworks import _is_importing_main, _target_module
 
 on_import = _is_importing_main(current_process())
 
@@ -98,7 +98,7 @@ if __name__ == "__main__":
 def test_multiprocessing(tmp_path):
     (script := tmp_path / "main.py").write_text(SPAWN)
     module, *importing = subprocess.check_output([sys.executable, script], text=True).split(",")
-    with relies_on("multiprocessing.Process._target", serving._target_module):
-        assert module in serving._POOLS
-    with relies_on("multiprocessing.Process._inheriting", serving._is_importing_main):
+    with relies_on("multiprocessing.Process._target", frameworks._target_module):
+        assert module in frameworks._POOLS
+    with relies_on("multiprocessing.Process._inheriting", frameworks._is_importing_main):
         assert importing == ["True", "False"]

@@ -1,0 +1,87 @@
+"""Support for uWSGI, whose master forks its workers from C, by default without the GIL or Python's fork hooks.
+
+A worker that is forked while another thread holds the GIL hangs forever. Such a master must therefore have no threads.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from coord.errors import ConfigurationError
+
+#: One item for each `scoped_start` block in progress.
+_scoped: list[None] = []
+
+
+def _api() -> Any:
+    """Return the module that uWSGI provides to the processes that it runs, or None."""
+    return module if hasattr(module := sys.modules.get("uwsgi"), "worker_id") else None
+
+
+def is_worker() -> bool:
+    return (api := _api()) is not None and bool(api.worker_id())
+
+
+def is_master() -> bool:
+    """Return whether this is the uWSGI process that loads the application and then forks the workers."""
+    if (api := _api()) is None or api.worker_id() or api.mule_id() or getattr(api, "i_am_the_spooler", bool)():
+        return False
+    return bool(api.masterpid() or api.numproc > 1)
+
+
+def forks_without_hooks() -> bool:
+    """Return whether a thread in this process could make uWSGI's workers hang."""
+    return is_master() and not _api().opt.get("py-call-uwsgi-fork-hooks")
+
+
+def check_threads() -> None:
+    """Raise ConfigurationError if uWSGI's options do not allow a background thread in this process."""
+    if _scoped or (api := _api()) is None:
+        return
+    if not getattr(api, "has_threads", False):
+        raise ConfigurationError(
+            "uWSGI runs without thread support, so coord's background thread would stall. Nothing was started. Pass "
+            "--enable-threads to uWSGI."
+        )
+    if forks_without_hooks():
+        raise ConfigurationError(
+            "coord cannot be used while uWSGI's master loads the application, because a worker that is forked beside "
+            "a running thread may hang. Nothing was started. Pass --py-call-uwsgi-fork-hooks or --lazy-apps to uWSGI."
+        )
+
+
+@contextmanager
+def scoped_start() -> Iterator[None]:
+    """Allow a coordinator to start in the master, because its `with` statement will stop it before the fork."""
+    _scoped.append(None)
+    try:
+        yield
+    finally:
+        _scoped.pop()
+
+
+def defers_start() -> bool:
+    """Return whether a request to start must be left to the workers."""
+    return forks_without_hooks() and not _scoped
+
+
+def after_fork(function: Callable[[], None]) -> None:
+    """If this is uWSGI's master, call `function` in each process that it forks, before the application's own hook."""
+    if not is_master():
+        return
+    api = _api()
+    # The first import of uwsgidecorators replaces the hooks. Import it now, and restore those of the application.
+    own = {name: value for name, value in vars(api).items() if callable(value)}
+    with suppress(Exception):  # it is optional, and refuses to load without --master
+        __import__("uwsgidecorators")
+    vars(api).update(own)
+    previous = getattr(api, "post_fork_hook", lambda: None)
+
+    def hook() -> None:
+        function()
+        previous()
+
+    api.post_fork_hook = hook

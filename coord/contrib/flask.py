@@ -1,0 +1,79 @@
+"""The plugin for Flask: `Coord(here).init_app(app)`."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import threading
+from collections.abc import Callable
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+
+from flask import request
+
+from coord._platform import frameworks, uwsgi
+from coord.contrib import wsgi
+from coord.contrib._plugin import Handle, restartable
+
+if TYPE_CHECKING:
+    from flask import Flask
+
+#: The name that Granian gives to the process or thread of a worker.
+_GRANIAN = "granian-worker"
+
+
+class Coord:
+    """A Flask extension that runs the background work of `here` in the server's workers, in an application context.
+
+    A process serves as `coord.contrib.wsgi.serve` describes, if gunicorn, uWSGI, Granian, `flask run` or `app.run()`
+    runs the application. Under any other server, it serves from its first request on. Other programs that create the
+    application, such as tests, commands and Celery, do not serve.
+    """
+
+    def __init__(self, here: Handle, app: Flask | None = None) -> None:
+        """Create the extension, and call `init_app` if `app` is set.
+
+        Raises TypeError unless `here` comes from `coord.from_env` or `coord.open`.
+        """
+        self._here, self._serves_in = restartable(here), 0
+        if app is not None:
+            self.init_app(app)
+
+    def init_app(self, app: Flask) -> None:
+        """Register the extension. Background work runs in the context of the latest `app`. Never blocks."""
+        self._app, app.extensions["coord"] = app, self
+        self._here.wrap_work(self._app_context)
+        app.run = self._serving(app.run)
+        app.before_request(self._on_request)
+        if _is_server():
+            self._serve()
+
+    def _app_context(self, work: object) -> Any:
+        return self._app.app_context()
+
+    def _serving(self, run: Callable[..., None]) -> Callable[..., None]:
+        @wraps(run)
+        def serve_and_run(*arguments: Any, **keywords: Any) -> None:
+            self._serve()
+            run(*arguments, **keywords)
+
+        return serve_and_run
+
+    def _on_request(self) -> None:
+        if "SERVER_SOFTWARE" in request.environ:  # a test client does not set it
+            self._serve()
+
+    def _serve(self) -> None:
+        if self._serves_in != os.getpid():
+            self._serves_in = os.getpid()
+            wsgi.serve(self._here)
+
+
+def _is_server() -> bool:
+    return (
+        frameworks.master() is not None
+        or frameworks.gunicorn_worker() is not None
+        or uwsgi.is_worker()
+        or frameworks.flask_command() == "run"
+        or _GRANIAN in (multiprocessing.current_process().name, threading.current_thread().name)
+    )

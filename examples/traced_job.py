@@ -1,10 +1,13 @@
-"""Trace each run of a job with OpenTelemetry. Needs `pip install opentelemetry-sdk`."""
+"""Trace all background work with OpenTelemetry. Needs `pip install opentelemetry-sdk`."""
 
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SimpleSpanProcessor
+from opentelemetry.trace import get_current_span
 
 import coord
 
@@ -15,11 +18,16 @@ tracer = provider.get_tracer(__name__)
 
 with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=directory) as here:
 
+    @here.wrap_work
+    @contextmanager
+    def traced(work: coord.Work) -> Iterator[None]:
+        # Surrounds each run, election hook and shard function. The span also records the function's exception.
+        with tracer.start_as_current_span(work.name, attributes={"work.kind": work.kind, "work.worker": here.name}):
+            yield
+
     @here.schedule("reports/yearly", "@yearly")
-    def send_report(due: datetime, hold: coord.Hold) -> None:
-        # Only the worker that runs the job creates a span. The span records an exception, and re-raises it for coord.
-        attributes = {"job.due": due.isoformat(), "job.worker": here.name, "job.token": hold.token}
-        with tracer.start_as_current_span("reports/yearly", attributes=attributes):
-            here.config["reports/last"] = due.year
+    def send_report(due: datetime) -> None:
+        get_current_span().set_attribute("job.due", due.isoformat())
+        here.config["reports/last"] = due.year
 
     send_report.trigger()

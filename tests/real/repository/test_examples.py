@@ -18,7 +18,7 @@ EXPECTED = {
     "test_with_coord": ["4 passed"],
     "tenant_schedules": ["report for acme", "report for globex"],
     "rate_limit": ["12 calls stayed within the limit: True"],
-    "traced_job": ["span reports/yearly with job.due, job.worker, job.token"],
+    "traced_job": ["span reports/yearly with work.kind, work.worker, job.due"],
     "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],
     "three_members": ["leads; a wrote through it", "is killed", "with two of three members", "'still here'"],
     "transaction": ["last paid: 1", "another worker died", "(2, 'paid')", "last paid: 2"],

@@ -13,7 +13,7 @@ import random
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from coord._platform import forks, frameworks
+from coord._platform import forks, frameworks, variables
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 _log = Log("coord.host")
 
-_VARIABLE = "COORD_SERVE"
-_VALUES = {"1": True, "true": True, "0": False, "false": False, "auto": None}
 #: Seconds for which work may have no server before this is reported. Servers replace their workers sooner.
 UNSERVED_SECONDS = 15.0
 #: The same for the child of a task runner, whose parent is already running and so needs no time to start.
@@ -58,8 +56,7 @@ class Serving:
 
     def __init__(self) -> None:
         """Raises ConfigurationError if COORD_SERVE is invalid."""
-        if (value := os.environ.get(_VARIABLE, "")) and value.lower() not in _VALUES:
-            raise ConfigurationError(f"{_VARIABLE}={value!r} is invalid. Set it to 1, 0 or auto.")
+        variables.serve_setting()
         #: The `serve` argument of `coord.open`.
         self.argument: bool | None = None
         #: Serve only after `request`, or if COORD_SERVE is set. This is the rule of `coord.from_env`.
@@ -100,8 +97,10 @@ class Serving:
     @property
     def wanted(self) -> bool | None:
         """The setting of COORD_SERVE, or else of the `serve` argument."""
-        value = os.environ.get(_VARIABLE, "")
-        return _VALUES.get(value.lower()) if value else self.argument
+        try:
+            return variables.serve_setting(self.argument)
+        except ConfigurationError:  # it was changed after the constructor, and this may be the loop's thread
+            return None
 
     def request(self) -> None:
         """Tell this process to serve. A forked child does not inherit the request. Never blocks."""
@@ -132,7 +131,7 @@ class Serving:
         if self.always:
             return None
         if (wanted := self.wanted) is False:
-            return Exemption(f"{_VARIABLE}=0 is set" if os.environ.get(_VARIABLE) else "it has serve=False")
+            return Exemption("COORD_SERVE=0 is set" if variables.text("serve") else "it has serve=False")
         if self.explicit:
             return self._explicit_exemption(wanted)
         if wanted:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import time
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +13,8 @@ from prometheus_client import CollectorRegistry
 import coord
 from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
-from frameworks.server import Server, run
+from coord._platform import frameworks
+from frameworks.server import run
 from support.waiting import until
 
 
@@ -71,8 +74,8 @@ def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypat
 def test_a_gunicorn_master_serves_only_until_a_worker_does(directory, monkeypatch):
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
     monkeypatch.setattr(serving, "_CHECK_SECONDS", 0.2)
-    monkeypatch.setattr(serving, "is_under_gunicorn", lambda: True)
-    monkeypatch.setattr(serving, "_instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
+    monkeypatch.setattr(frameworks, "_is_under_gunicorn", lambda: True)
+    monkeypatch.setattr(frameworks, "_instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
     with coord.open(data_dir=directory, registry=None, process="master") as master:
         ran = declare(master)
         until(lambda: len(ran) == 3)
@@ -138,13 +141,15 @@ process.join()
     assert script(directory, source, thread).split() == ["used"] * bool(thread) + ["stopped"]
 
 
-def test_a_gunicorn_worker_reports_a_lazy_handle_that_nothing_starts(directory):
-    pytest.importorskip("gunicorn")
-    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory)) | {"UNSERVED_SECONDS": "0.5"}
-    with Server(
-        directory, "gunicorn", "serving.application:wsgi", "-b", "unix:{socket}", variables=variables
-    ) as server:
-        until(lambda: "but runs none of this work, because its coordinator has not started" in server.log())
+def test_no_built_in_command_of_django_serves_except_runserver(monkeypatch):
+    django = pytest.importorskip("django")
+    pytest.importorskip("django.core.management")
+    commands = {path.stem for path in Path(django.__file__).parent.glob("**/management/commands/[a-z]*.py")}
+    assert {"migrate", "runserver"} < commands
+    monkeypatch.setenv("RUN_MAIN", "true")
+    for command in commands:
+        monkeypatch.setattr(sys, "argv", ["manage.py", command])
+        assert (frameworks.role() is None) == (command == "runserver"), command
 
 
 @pytest.mark.parametrize("voters", [None, 3])

@@ -12,6 +12,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
 
@@ -47,11 +48,11 @@ def ignoring(*kinds: type[Exception]) -> Iterator[None]:
 
 
 def _is_from_handler(error: BaseException) -> bool:
-    # Python passes the interrupted frame to a handler. Unlike a comparison with `signal.getsignal`, this also finds a
-    # handler that is wrapped or has uninstalled itself.
+    # Python passes the signal's number and the interrupted frame to a handler. Unlike a comparison with
+    # `signal.getsignal`, this also finds a handler that is wrapped or has uninstalled itself.
     callers: set[int] = set()
     for frame, _ in walk_tb(error.__traceback__):
-        if callers and not callers.isdisjoint(map(id, _arguments(frame))):
+        if any(isinstance(number, int) and id(then) in callers for number, then in pairwise(_arguments(frame))):
             return True
         callers.add(id(frame))
     return False

@@ -4,6 +4,7 @@ import signal
 import socket
 import sqlite3
 import sys
+import threading
 import time
 from contextlib import closing
 from functools import partial
@@ -139,3 +140,14 @@ def test_an_ordinary_error_during_the_handling_of_an_interrupt_is_still_caught(c
         threads.attempt(partial(int, "not a number"))
     logs.flush(MAX_WAIT)
     assert "not a number" in caplog.text
+
+
+def test_a_lost_lock_is_not_taken_for_an_interrupt_and_does_not_end_the_callback_thread(here):
+    def lose_a_lock(future):
+        with here.lock("expiring", ttl=1, timeout=MAX_WAIT) as hold:
+            hold.lost.wait(MAX_WAIT)
+
+    future, later = here.config.put_async("key", 1), threading.Event()
+    future.add_done_callback(lose_a_lock)
+    future.add_done_callback(lambda future: later.set())
+    assert later.wait(MAX_WAIT)

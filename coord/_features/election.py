@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
+from coord._client.loop import Loop
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord._features.callables import Decorated
-from coord._features.calls.caller import caller_of
+from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.candidate import (
     CLOSED,
     FOREVER,
@@ -44,10 +45,6 @@ from coord.errors import (
     Moved,
     NotHeld,
 )
-
-if TYPE_CHECKING:
-    from coord._client.loop import Loop
-    from coord._features.calls.caller import Caller, HasCaller
 
 _log = Log("coord.locks")
 
@@ -511,8 +508,8 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.wanted
 
 
-def begin_close_all(caller: Caller) -> list[tuple[Candidate, Term | None]]:
-    """Close every candidate without waiting for its work. Returns the candidates with their terms."""
+def begin_close_all(caller: Caller, *, only_with_work: bool) -> list[tuple[Candidate, Term | None]]:
+    """Close the candidates without waiting for its work. Returns the candidates with their terms."""
     with registering.lock:
         elections = [election for handles in caller.elections.values() for election in handles]
-    return [election._begin_close() for election in elections]
+    return [election._begin_close() for election in elections if election._candidate.has_work or not only_with_work]

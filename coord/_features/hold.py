@@ -13,10 +13,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from coord._client.lease import REVOKED, TTL, HoldLease
+from coord._client.lease import REVOKED, TTL, HoldLease, Lease
 from coord._client.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
+from coord._client.loop import Loop
 from coord._consensus.machine import commands, replies
 from coord._features import blocks
 from coord._features.calls.caller import Caller, HasCaller, caller_of
@@ -36,10 +37,6 @@ from coord.errors import (
     NotHeld,
     OutcomeUnknown,
 )
-
-if TYPE_CHECKING:
-    from coord._client.lease import Lease
-    from coord._client.loop import Loop
 
 _log = Log("coord.locks")
 
@@ -535,5 +532,5 @@ def leave(hold: Hold, error: BaseException | None) -> None:
 def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
     try:
         check_ignored(fn(reason), "on_lost")
-    except Exception:
-        _log.exception("the on_lost callback of %s %r raised an exception", kind, name)
+    except Exception as error:
+        _log.failure(error, "the on_lost callback of %s %r raised an exception", kind, name)

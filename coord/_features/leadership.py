@@ -11,13 +11,18 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from coord._client.lock_request import LockRequest
+from coord._client.loop import Loop
+from coord._client.view import GroupView, LeaderInfo
 from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
+from coord._features.calls.caller import Caller, HasCaller
 from coord._features.hold import Hold
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -33,12 +38,6 @@ from coord.errors import (
     QuotaExceeded,
     UnstorableValue,
 )
-
-if TYPE_CHECKING:
-    from coord._client.lock_request import LockRequest
-    from coord._client.loop import Loop
-    from coord._client.view import GroupView, LeaderInfo
-    from coord._features.calls.caller import Caller, HasCaller
 
 _log = Log("coord.locks")
 
@@ -314,13 +313,15 @@ class Observation:
                     return
                 self._notified = True
                 continue
+            context = Context()  # one for each change, as for other callbacks
             try:
                 self._calling = threading.get_ident()
-                check_ignored(self._callback(read(info)), "observe(callback=...)")
+                check_ignored(context.run(self._callback, read(info)), "observe(callback=...)")
             except KeyboardInterrupt:
                 raise
-            except BaseException:
-                _log.exception("A leader change callback raised an exception. The callback stays registered.")
+            except BaseException as error:
+                message = "A leader change callback raised an exception. The callback stays registered."
+                context.run(_log.failure, error, message)
             finally:
                 self._calling = 0
 

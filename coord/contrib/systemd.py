@@ -9,17 +9,14 @@ from __future__ import annotations
 
 import os
 import socket
-from typing import TYPE_CHECKING
 
+import coord.aio
+from coord._client.loop import Loop
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._platform.logs import Log
 from coord._platform.sigpipe import NO_SIGNAL
 from coord.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    import coord.aio
-    from coord._client.loop import Loop
 
 _log = Log("coord.host")
 

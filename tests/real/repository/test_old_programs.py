@@ -6,10 +6,10 @@ import subprocess
 import sys
 import typing
 
-import pytest
-
 import coord
 import coord.aio
+import coord.testing
+from coord.contrib import asgi, systemd, wsgi
 from support.checkout import search_path
 
 EVERY_FORM = """
@@ -38,13 +38,12 @@ def test_every_form_of_import_finds_a_moved_module():
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
 
 
-@pytest.mark.parametrize("package", [coord, coord.aio], ids=["sync", "aio"])
-def test_all_public_annotations_resolve(package):
+def test_all_public_annotations_resolve():
     failures = []
-    for name in package.__all__:
-        value = getattr(package, name)
+    exported = [getattr(package, name) for package in (coord, coord.aio, coord.testing) for name in package.__all__]
+    for value in [*exported, systemd.notify, wsgi.serve, asgi.lifespan, asgi.with_lifespan]:
         members = inspect.getmembers(value) if isinstance(value, type) else []
-        public = [member for key, member in members if not key.startswith("_")]
+        public = [member for key, member in members if key == "__init__" or not key.startswith("_")]
         for each in [value, *(getattr(member, "fget", member) for member in public)]:
             try:
                 if isinstance(each, type) or inspect.isfunction(each):

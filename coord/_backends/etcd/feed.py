@@ -6,6 +6,7 @@ A worker thread lists the keys and sends the watch request. The loop thread then
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -80,6 +81,8 @@ class WatchFeed:
         self._known: dict[bytes, int] = {}
         #: The step that the worker must run before it sends the next watch request.
         self._prepare: Callable[[], object] | None = self._begin
+        #: The changes, with their revision, that a worker has found and that the loop has not delivered yet.
+        self._posted: deque[tuple[int, list[kv.Pair]]] = deque()
         self._stream: Stream | None = None
         #: The events of a response that is still missing fragments.
         self._events: list[kv.Pair] = []
@@ -91,6 +94,13 @@ class WatchFeed:
     def start(self) -> None:
         if not self.closed:
             self._lane.begin(self._open, self._opened)
+
+    def continue_from(self, previous: WatchFeed) -> None:
+        """Continue where `previous`, a feed of the parent process, was at the fork. Call this before `start`."""
+        self._skips_compacted, self._prepare = previous._skips_compacted, None
+        self._revision, self._known = previous._revision, previous._known.copy()
+        for revision, changes in previous._posted:
+            self._post(revision, changes)
 
     def close(self) -> None:
         """Close the feed. Thread-safe, idempotent and non-blocking."""
@@ -200,8 +210,9 @@ class WatchFeed:
 
     def _post(self, revision: int, changes: list[kv.Pair]) -> None:
         changes.sort(key=lambda pair: pair.revision)
+        self._posted.append((revision, changes))
         self._record(changes, revision)
-        self._loop.post(lambda: None if self.closed else self._changed(changes, revision))
+        self._loop.post(self._deliver_posted)
 
     def _record(self, changes: list[kv.Pair], revision: int) -> None:
         self._revision = revision
@@ -212,6 +223,11 @@ class WatchFeed:
                 self._known.pop(pair.key, None)
 
     # -- on the loop's thread
+
+    def _deliver_posted(self) -> None:
+        revision, changes = self._posted.popleft()
+        if not self.closed:
+            self._changed(changes, revision)
 
     def _opened(self, result: Stream | Exception | None) -> None:
         if isinstance(result, Exception):

@@ -31,7 +31,7 @@ from coord._features.calls.caller import Caller, Feature
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
 from coord._platform.threads import copy_error
-from coord.errors import CoordError, Unavailable, Unsupported
+from coord.errors import CoordError, IdentityError, Unavailable, Unsupported
 
 #: Maximum seconds between polls while waiting for etcd to reach a revision.
 _POLL_SECONDS = 0.1
@@ -121,12 +121,45 @@ class EtcdView:
         """Do nothing. Reads are linearizable, so they already include this revision."""
 
     def watch(self, watch: Watch, from_revision: int | None, initial: bool) -> None:
-        loop, layout, waiter = self._loop, self.layout, self._loop.waiter()
+        loop, waiter = self._loop, self._loop.waiter()
         loop.check()
         if not is_valid_key_text(watch.prefix):
             return  # no valid key has this prefix
-        sink = WatchSink(watch, initial, watch.conflates, waiter.done, lambda: feed.close())
-        notify = sink.begin
+        loop.post(partial(self.engine.start_feed, self._make_feed(watch, from_revision, initial, waiter.done)))
+        if not waiter.wait(self._caller.default_timeout):
+            raise self._caller.no_answer(True, None)
+        if isinstance(waiter.answer, CoordError):
+            raise copy_error(waiter.answer)
+
+    def detach(self, watch: Watch) -> tuple[int, WatchFeed] | None:
+        """Detach `watch` from the parent's client in a forked child. Return its position, or None if it has none."""
+        feed = self._feeds.pop(watch, None)
+        if feed is None or feed.closed:
+            return None
+        feed.closed = True  # `close` would touch the parent's connection
+        return self.gateway.cluster_id, feed
+
+    def resume(self, watch: Watch, position: tuple[int, WatchFeed]) -> None:
+        """Resume `watch` from the result of `detach`. Does not block."""
+        cluster_id, previous = position
+        if cluster_id != self.gateway.cluster_id:
+            watch.end(IdentityError("The etcd cluster has been recreated since this process forked. Open a new watch."))
+            return
+
+        def begin() -> None:
+            feed = self._make_feed(watch, None, False, None)
+            feed.continue_from(previous)
+            self.engine.start_feed(feed)
+
+        self._loop.post(begin)
+
+    def _make_feed(
+        self, watch: Watch, first: int | None, initial: bool, on_started: Callable[[Any], None] | None
+    ) -> WatchFeed:
+        """Create the feed for `watch`. If `on_started` is None, the watch has already started in the parent."""
+        layout = self.layout
+        sink = WatchSink(watch, initial, watch.conflates, on_started, lambda: feed.close())
+        notify = sink.changed if on_started is None else sink.begin
 
         def changed(pairs: list[kv.Pair], revision: int) -> None:
             nonlocal notify
@@ -134,21 +167,12 @@ class EtcdView:
             notify = sink.changed
 
         span = (kv.one if watch.exact else kv.under)(layout.key(watch.prefix))
+        context = self.engine.feeds.context
         feed: WatchFeed = WatchFeed(
-            self.engine.feeds.context,
-            span,
-            changed,
-            sink.end,
-            first=from_revision,
-            skips_compacted=watch.conflates,
-            initial=initial,
+            context, span, changed, sink.end, first=first, skips_compacted=watch.conflates, initial=initial
         )
         self._feeds[watch] = feed
-        loop.post(partial(self.engine.start_feed, feed))
-        if not waiter.wait(self._caller.default_timeout):
-            raise self._caller.no_answer(True, None)
-        if isinstance(waiter.answer, CoordError):
-            raise copy_error(waiter.answer)
+        return feed
 
     def unwatch(self, watch: Watch) -> None:
         feed = self._feeds.pop(watch, None)

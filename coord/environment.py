@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from typing import Any, Literal
 
+import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
-from coord._backends.settings import ETCD, Settings, merge, read, split_endpoints
+from coord._backends.settings import Settings, merge, read
 from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.coordinator import backend_of
@@ -82,8 +83,7 @@ def from_env(
     """
     for warning in variables.misspellings():
         blocking_logger("coord.host").warning("%s", warning)  # `Log` would start a thread
-    variables.switch("single_machine")
-    shutdown.exit_on_sigterm(stop_on_sigterm)
+    variables.switch("single_machine")  # only validates it
     if options is not None and not isinstance(options, Options):
         raise ConfigurationError(f"options must be a coord.Options object, got {type(options).__name__}.")
     defaults = {
@@ -105,6 +105,7 @@ def from_env(
     keys = _choose_keys(settings, check_keys(keys, None))
     with settings.naming_sources():
         here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, keys, registry)
+    shutdown.exit_on_sigterm(stop_on_sigterm)
     caller, deployment = caller_of(here), _describe(settings, keys)
     caller.serving.explicit = True
     # Not now, because applications often configure logging after they have imported their coordinator.
@@ -135,6 +136,8 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
     if "seeds" in found and "peers" in defaults:
         replaced.add("expect")  # it counts the peers
     merged = {name: value for name, value in defaults.items() if name not in replaced} | found
+    if isinstance(merged.get("peers"), str):
+        merged["peers"] = peer_list.read(merged["peers"])
     if merged.get("endpoints") and "endpoints" not in found:
         for name in filter(merged.get, _MEMBERSHIP):
             raise ConfigurationError(
@@ -153,7 +156,7 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
 
 def _choose_keys(settings: Settings, default: Keys | None) -> Keys | None:
     sources = settings.sources
-    if _is_etcd(settings):
+    if settings.is_etcd:
         for name in ("secret", "key", "allowed"):
             if sources.get(name) == variables.name_of(name):
                 raise ConfigurationError(
@@ -163,22 +166,18 @@ def _choose_keys(settings: Settings, default: Keys | None) -> Keys | None:
                 )
         return None if "endpoints" in sources else default
     keys = settings.load_keys()
-    if keys is not None and settings.secret not in (None, keys.secret.hex()) and settings.key:
+    if keys is not None and settings.secret and settings.secret.strip() != keys.secret.hex():
         raise ConfigurationError(
             f"COORD_SECRET differs from the key in the file that {sources['key']} names. Remove one of the two."
         )
     return keys or default
 
 
-def _is_etcd(settings: Settings) -> bool:
-    return isinstance(settings.endpoints, str) and settings.endpoints.startswith(ETCD)
-
-
 def _connect(settings: Settings, keys: Keys | None, registry: Registry | Unset | None) -> Client:
     if settings.name is not None and not isinstance(settings.name, str):
         raise ConfigurationError(f"name={settings.name!r}: expected a string")
     client = Client(
-        split_endpoints(settings.endpoints or ()),
+        settings.addresses,
         group=settings.group,
         name=process_name(settings.name),
         options=settings.options,
@@ -209,7 +208,7 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
 
 def _describe(settings: Settings, keys: Keys | None) -> str:
     """Return the log line that names the deployment. It contains no secret."""
-    if _is_etcd(settings):
+    if settings.is_etcd:
         scheme, _, rest = str(settings.endpoints).partition("://")
         role = f"a client of etcd at {scheme}://{rest.partition('?')[0].rpartition('@')[2]}"
     elif settings.endpoints:
@@ -221,9 +220,9 @@ def _describe(settings: Settings, keys: Keys | None) -> str:
     else:
         role = "part of a single-machine group"
     data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
-    security = "" if _is_etcd(settings) else ", with keys" if keys else ", without keys"
-    sources = ", ".join(sorted(set(settings.sources.values()))) or "no variable"
-    return f"this process is {role} (group {settings.group!r}{data}{security}). Configured by {sources}."
+    security = "" if settings.is_etcd else ", with keys" if keys else ", without keys"
+    sources = ", ".join(sorted(set(settings.sources.values()))) or "the defaults in the code"
+    return f"this process is {role} (group {settings.group!r}{data}{security}). Settings from {sources}."
 
 
 def _as_text(value: object) -> str:

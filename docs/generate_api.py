@@ -30,7 +30,7 @@ ERRORS = " ".join(
 )
 #: The heading, introduction and names of each section of `api.md`.
 SECTIONS = [
-    ("Entry points", "", "open connect Node Client Coordinator Status Keys"),
+    ("Entry points", "", "from_env open connect Node Client Coordinator Status Keys"),
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
@@ -71,7 +71,7 @@ SECTIONS = [
 ]
 #: The same for `api-asyncio.md`.
 AIO_SECTIONS = [
-    ("Entry points", "", "open connect Node Coordinator"),
+    ("Entry points", "", "from_env open connect Node Coordinator"),
     ("The config map", "", "ConfigMap Transaction Watch"),
     ("Locks and elections", "", "Lock Election Lead Observation Subscription Session"),
     ("Jobs and shards", "", "AsyncJob Shards"),

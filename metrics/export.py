@@ -6,8 +6,12 @@ import, so the application must be able to set that variable, or apply gevent's 
 
 from __future__ import annotations
 
+import errno
+import socket
+import threading
 from collections.abc import Callable
-from functools import cache
+from contextlib import suppress
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from coord._platform import forks
@@ -81,6 +85,7 @@ def expose(
     health: Health | None = None,
     *,
     mirror: bool = True,
+    retries: list[Callable[[], None]] | None = None,
 ) -> Callable[[], None]:
     """Export `source` through `registry`, and return a function that stops the export.
 
@@ -88,6 +93,8 @@ def expose(
     the whole registry at that address. Raises ConfigurationError if the address is in use.
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
+    retries: a list of functions that run periodically. If it is given and the address is in use, a function is added
+        that starts the server when the address is free.
     """
     if not load(registry, address):
         return _nothing
@@ -108,7 +115,11 @@ def expose(
     if address is None or health is None:
         return unexport
     try:
-        return _serve(address, health, chosen, unexport)
+        if retries is None:
+            return _serve(address, health, chosen, unexport)
+        port = _SharedPort(address, health, chosen, unexport)
+        retries.append(port.retry)
+        return port.close
     except BaseException:
         unexport()
         raise
@@ -146,6 +157,39 @@ def _serve(address: Address, health: Health, registry: Registry, unexport: Calla
         unexport()
 
     return close
+
+
+class _SharedPort:
+    """Serves at an address for which several processes compete, whenever no other process has it."""
+
+    def __init__(self, address: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> None:
+        """Start serving if the address is free. Raises ConfigurationError if it cannot be used for another reason."""
+        if not address.numeric and address.host != "*":
+            with suppress(OSError):  # `retry` must not wait for DNS
+                address = address._replace(host=socket.gethostbyname(address.host))
+        self._serve = partial(_serve, address, health, registry, unexport)
+        self._close, self._waiting, self._lock = unexport, True, threading.RLock()
+        try:
+            self._listen()
+        except ConfigurationError as error:
+            if getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
+                raise
+            _log.info("Another process serves metrics on %s. This process takes over if that one exits.", address.text)
+
+    def _listen(self) -> None:
+        with self._lock:
+            if self._waiting:
+                self._close, self._waiting = self._serve(), False
+
+    def retry(self) -> None:
+        if self._waiting:
+            with suppress(ConfigurationError, RuntimeError):  # still in use, or at the thread limit
+                self._listen()
+
+    def close(self) -> None:
+        with self._lock:
+            self._waiting = False
+        self._close()
 
 
 def _nothing() -> None:

@@ -60,6 +60,8 @@ class ClientBackend:
     _lifecycle: Lifecycle | None = None
     #: The prefix of the names of forked children, or None to use the default name.
     _stem: str | None = None
+    #: Whether other processes of the application have the same `metrics` address.
+    _shares_port = False
     #: Unregisters the metrics.
     _unexpose: Callable[[], None] | None = None
 
@@ -107,7 +109,7 @@ class ClientBackend:
 
     def share_with_children(self, stem: str | None, registry: Registry | Unset | None) -> None:
         """Make the client lazy and restartable, and let each forked child continue under the name `stem-PID`."""
-        self._stem, self._registry = stem, registry
+        self._stem, self._registry, self._shares_port = stem, registry, True
         self.make_restartable(lazy=True, attach=True)
 
     def start(self, timeout: float) -> None:
@@ -178,7 +180,8 @@ class ClientBackend:
             reader = ClientReader(self._caller, loop)
             source = LocalSource(self._caller.group, self._caller.name, reader)
             loop.periodic_tasks += source.catch_up, reader.load_job_records
-            self._unexpose = expose(source, self._registry, self._site, self.health())
+            retries = loop.periodic_tasks if self._shares_port else None
+            self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries)
             self._caller.keep_running()  # only `stop` takes it out of the registry
 
     def _stop_metrics(self) -> None:
@@ -187,6 +190,7 @@ class ClientBackend:
             unexpose()
 
     def forget_run(self, forked: bool) -> None:
+        self._unexpose = None  # in a forked child, it would stop the parent's server and threads
         self._take_name(process_name(self._stem) if forked else self._caller.name)
 
     def status(self) -> Status:

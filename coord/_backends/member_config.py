@@ -7,6 +7,7 @@ import os
 import resource
 import socket
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -15,9 +16,10 @@ from coord._consensus.raft.membership import is_long, is_name, membership_of
 from coord._consensus.raft.membership_changes import fits
 from coord._consensus.security.keys import Keys, check_keys
 from coord._member.seeds import Seeds
+from coord._platform import variables
 from coord._platform.containers import ephemeral_platform
 from coord._platform.logs import Log
-from coord._platform.strings import split_list, variable
+from coord._platform.strings import split_list
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
@@ -34,8 +36,6 @@ DESCRIPTORS = 100
 VOTERS = (3, 5, 7)
 #: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).
 _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
-#: The environment variable that silences `warn_about_container`.
-_SINGLE_MACHINE = "COORD_SINGLE_MACHINE"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -292,13 +292,17 @@ def warn_about_listener(name: str, bind: str, dialled: str, clients: int, *, ins
 
 def warn_about_container(name: str, directory: str) -> None:
     """Warn if a single-member group keeps its data in a directory that belongs to one container."""
-    if (variable(_SINGLE_MACHINE) or "").lower() not in ("1", "true") and (platform := ephemeral_platform(directory)):
+    with suppress(ConfigurationError):  # only `from_env` rejects an invalid value
+        if variables.switch("single_machine"):
+            return
+    if platform := ephemeral_platform(directory):
         _log.warning(
             "%s: this container runs a group of its own on %s, and data_dir %s is not a persistent volume. Other "
             "replicas do not share its locks or leader, so every job runs once per replica, and each release deletes "
-            "the data. To connect the replicas, pass seeds= and voters= (see docs/operations/kubernetes.md). For a "
-            "single replica, mount a volume, or set %s=1 to silence this warning.",
-            *(name, platform, directory, _SINGLE_MACHINE),
+            "the data. To connect the replicas, pass seeds= and voters=, or set COORD_SEEDS and COORD_VOTERS for "
+            "from_env (see docs/operations/kubernetes.md). For a single replica, mount a volume, or set "
+            "COORD_SINGLE_MACHINE=1 to silence this warning.",
+            *(name, platform, directory),
         )
 
 

@@ -5,6 +5,7 @@ Flags override variables, which override the TOML file, which overrides the argu
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -22,7 +23,7 @@ from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName
 
-ETCD = "etcd://", "etcds://"
+_ETCD = "etcd://", "etcds://"
 _IN_FILE = sorted((*TEXTS, *SWITCHES, *COUNTS, "peers", "options"))
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
@@ -41,7 +42,7 @@ class Settings:
     name: str | None = None
     bind: str | None = None
     advertise: str | None = None
-    peers: Mapping[str, str] | DnsName | str | None = None
+    peers: Mapping[str, str] | DnsName | None = None
     group: str = "coord"
     key: str | None = None
     allowed: str | None = None
@@ -60,12 +61,38 @@ class Settings:
     #: For each setting that came from a variable or from the file, the name of that variable or file.
     sources: Mapping[str, str] = field(default_factory=dict, compare=False)
 
+    @property
+    def is_etcd(self) -> bool:
+        return isinstance(self.endpoints, str) and self.endpoints.startswith(_ETCD)
+
+    @property
+    def addresses(self) -> Sequence[str] | str:
+        """The `addresses` argument of `coord.Client`. Raises ConfigurationError for a misplaced login."""
+        if not isinstance(self.endpoints, str) or self.is_etcd:
+            return self.endpoints or ()
+        # The usual errors would quote the password, or a part of it if it contains a comma.
+        if any("@" in item and not item.startswith("ipc://") for item in split_list(self.endpoints)):
+            raise ConfigurationError(
+                "addresses: only etcd accepts a login. Use etcd://USER:PASSWORD@HOST:PORT, or etcds:// for TLS."
+            )
+        return split_list(self.endpoints)
+
+    def require_own_key(self) -> None:
+        """Raise ConfigurationError if there is a list of allowed keys, but no key for this process."""
+        if self.allowed and not (self.key or self.secret):
+            raise ConfigurationError(
+                f"{'The key' if 'allowed' in self.sources else '--key'} is missing. A process with a list of allowed "
+                f"keys ({self.sources.get('allowed', '--allowed')}) needs its own key. Create one with coord keygen, "
+                "and set COORD_KEY or COORD_SECRET."
+            )
+
     def load_keys(self) -> Keys | None:
         """Return the keys, or None if none are set. A key file takes precedence over the secret.
 
         Raises ConfigurationError.
         """
-        if self.key and _KEY.fullmatch(self.key):
+        self.require_own_key()
+        if self.key and _KEY.fullmatch(self.key) and not os.path.exists(self.key):
             raise ConfigurationError(
                 f"{self.sources.get('key', '--key')} contains a key instead of the path of a key file. Pass the path, "
                 "or set COORD_SECRET to the key."
@@ -76,15 +103,10 @@ class Settings:
         elif self.secret:
             with self._reading("secret"):
                 keys = Keys(self.secret)
-        elif self.allowed:
-            raise ConfigurationError(
-                f"--key is missing. A process with a list of allowed keys ({self.sources.get('allowed', '--allowed')}) "
-                "needs its own key. Create one with coord keygen, and pass --key, or set COORD_KEY or COORD_SECRET."
-            )
         else:
             return None
         with self._reading("allowed"):
-            return with_allowed(keys, self.allowed)
+            return with_allowed(keys, self.allowed or None)
 
     @contextmanager
     def _reading(self, setting: str) -> Iterator[None]:
@@ -109,7 +131,7 @@ class Settings:
             ]
             if notes:
                 message = f"{message.removesuffix('.')}. Here, {', and '.join(notes)}."
-            if (message := without_passwords(message)) == str(error):
+            if (message := _without_passwords(message)) == str(error):
                 raise
             raise ConfigurationError(message) from None
 
@@ -123,7 +145,7 @@ _MENTIONS = {
 }
 
 
-def without_passwords(text: str) -> str:
+def _without_passwords(text: str) -> str:
     return _LOGIN.sub(r"\1***@", text)
 
 
@@ -136,9 +158,9 @@ def read(
     """
     path = config or variables.text("config", environment)
     try:
-        in_file = read_file(path) if path else {}
+        in_file = _read_file(path) if path else {}
     except ConfigurationError as error:
-        raise ConfigurationError(without_passwords(f"{'' if config else 'COORD_CONFIG: '}{error}")) from None
+        raise ConfigurationError(_without_passwords(f"{'' if config else 'COORD_CONFIG: '}{error}")) from None
     in_variables, flags = _read_variables(environment), flags or {}
     sources = dict.fromkeys(in_file, str(path)) | {setting: name_of(setting) for setting in in_variables}
     return {**in_file, **in_variables, **flags}, {name: source for name, source in sources.items() if name not in flags}
@@ -161,25 +183,13 @@ def merge(found: Mapping[str, Any], sources: Mapping[str, str], options: Options
     return Settings(**{**found, "options": options, "sources": sources})
 
 
-def split_endpoints(endpoints: Sequence[str] | str) -> Sequence[str] | str:
-    """Return the `addresses` argument of `coord.Client`. Raises ConfigurationError for a misplaced login."""
-    if not isinstance(endpoints, str) or endpoints.startswith(ETCD):
-        return endpoints
-    # The usual errors would quote the password, or a part of it if it contains a comma.
-    if "@" in endpoints and "ipc://" not in endpoints:
-        raise ConfigurationError(
-            "addresses: only etcd accepts a login. Use etcd://USER:PASSWORD@HOST:PORT, or etcds:// for TLS."
-        )
-    return split_list(endpoints)
-
-
 def _read_variables(environment: Mapping[str, str]) -> dict[str, Any]:
     found: dict[str, Any] = {name: variables.text(name, environment) for name in (*TEXTS, "endpoints", "secret")}
     try:
         if peers := variables.text("peers", environment):
             found["peers"] = peer_list.read(peers, "COORD_PEERS", environment)
     except ConfigurationError as error:
-        raise ConfigurationError(without_passwords(str(error))) from None
+        raise ConfigurationError(_without_passwords(str(error))) from None
     if options := variables.text("options", environment):
         found["options"] = parse_options(_OPTION.findall(options), "COORD_OPTIONS")
     found |= {name: variables.switch(name, environment) for name in SWITCHES}
@@ -218,7 +228,7 @@ def _parse_number(text: str) -> object:
     return text
 
 
-def read_file(path: str) -> dict[str, Any]:
+def _read_file(path: str) -> dict[str, Any]:
     """Read the settings from a TOML file, and check their names and types."""
     found = _load_toml(expand_path(path))
     for name, value in found.items():

@@ -179,7 +179,7 @@ class SharedBackend(ClientBackend):
 
     def forget_run(self, forked: bool) -> None:
         self._host = self._liveness = self._publisher = None
-        super().forget_run(forked)
+        self._take_name(process_name(self._stem) if forked else self._caller.name)
 
     def _start_metrics(self, loop: Loop) -> None:
         if not self._has_metrics:

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._platform.clock import clock
 from coord.cli import load
-from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
+from coord.cli.control import add_node_arguments, add_timeout, client_of, client_settings, seconds
 from coord.cli.load import Histogram, Result
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
 from coord.cli.subparsers import Subparsers
@@ -91,7 +91,8 @@ def measure(args: argparse.Namespace) -> int:
         raise CommandError(
             f"Member {status['name']!r} has no listen address, so clients cannot reach it. Start it with --bind.", USAGE
         )
-    with connect(addresses, group=status["group"], timeout=args.timeout) as client:
+    keys = client_settings(args).load_keys()
+    with connect(addresses, group=status["group"], keys=keys, timeout=args.timeout) as client:
         try:
             with _progress(args.call, args.seconds):
                 result = _load(args, client)

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import argparse
+import os
+from typing import TYPE_CHECKING, Any
 
 from coord._backends.control.client import ControlClient, control_address
 from coord._backends.control.errors import USAGE, CommandError
+from coord._platform import variables
 from coord._platform.paths import expand_path
-from coord._platform.strings import variable
 from coord.transports.address import Address
+
+if TYPE_CHECKING:
+    from coord._backends.settings import Settings
 
 #: The settings needed to reach a remote group, in addition to its addresses.
 REMOTE = {
     "group": ("NAME", "the group name; default: coord"),
-    "key": ("FILE", "this client's secret key file, if the group uses keys"),
+    "key": ("FILE", "this client's secret key file, if the group uses keys; default: the key in COORD_SECRET"),
     "allowed": ("FILE", "file that lists the trusted public keys"),
 }
 
@@ -60,24 +65,48 @@ def seconds(text: str) -> float:
     return value
 
 
+def _local_defaults() -> tuple[str | None, str | None]:
+    """Return the control address and the data directory from the variables, or else from the COORD_CONFIG file."""
+    control, path = variables.text("control"), variables.text("data_dir")
+    if not (control or path) and variables.text("config"):
+        found, _ = _read("config")
+        control, path = found.get("control"), found.get("data_dir")
+    return control, path and expand_path(path)
+
+
+def _read(*names: str, flags: dict[str, Any] | None = None) -> tuple[dict[str, Any], dict[str, str]]:
+    """Read only the given variables, so that an invalid variable that the command does not need cannot fail it."""
+    from coord._backends.settings import read  # most commands need neither keys nor member lists
+
+    return read({name: os.environ.get(name, "") for name in map(variables.name_of, names)}, flags)
+
+
 def data_dir_variable() -> str | None:
-    """Return the path in COORD_DATA_DIR, or None if it is not set."""
-    path = variable("COORD_DATA_DIR")
-    return path and expand_path(path)
+    """Return the data directory that the environment selects, or None."""
+    return _local_defaults()[1]
 
 
 def data_dir_of(args: argparse.Namespace) -> str | None:
     """Return the data directory of the selected member, or None if the member was selected by address."""
-    if args.control or getattr(args, "endpoints", None):
+    if args.control or (hasattr(args, "endpoints") and endpoints_of(args)):
         return None
-    path: str | None = args.data_dir or (None if variable("COORD_CONTROL") else data_dir_variable())
-    return path
+    if args.data_dir:
+        return str(args.data_dir)
+    control, path = _local_defaults()
+    return None if control else path
 
 
 def addresses_of(data_dirs: list[str], controls: list[str]) -> list[Address]:
     """Return the control addresses from the flags, or from the environment if no flag was passed."""
     if not data_dirs and not controls:
-        return [control_address(variable("COORD_CONTROL"), data_dir_variable())]
+        control, path = _local_defaults()
+        if not (control or path) and variables.text("endpoints"):
+            raise CommandError(
+                "This command cannot use COORD_ENDPOINTS, because it needs a member on this machine. Run it on a "
+                "member's machine, with --data-dir DIR or COORD_DATA_DIR.",
+                USAGE,
+            )
+        return [control_address(control, path)]
     return [control_address(None, data_dir) for data_dir in data_dirs] + [control_address(c, None) for c in controls]
 
 
@@ -87,21 +116,35 @@ def endpoints_of(args: argparse.Namespace) -> str | None:
     member = args.data_dir or args.control
     if endpoints and member:
         raise CommandError("--endpoints cannot be combined with --data-dir or --control.", USAGE)
-    if not (endpoints or member or variable("COORD_CONTROL") or variable("COORD_DATA_DIR")):
-        return variable("COORD_ENDPOINTS")
+    if endpoints or member or variables.text("control"):
+        return endpoints
+    # An image may set COORD_DATA_DIR for every deployment, and `from_env` then prefers the endpoints. So does the
+    # command, unless a member is running in that directory.
+    if (endpoints := variables.text("endpoints")) and (path := variables.text("data_dir")):
+        from coord._consensus.storage.directory import is_locked
+
+        return None if is_locked(expand_path(path)) else endpoints
     return endpoints
 
 
-def remote_settings(args: argparse.Namespace) -> dict[str, str | None]:
-    return {name: getattr(args, f"remote_{name}") or variable(f"COORD_{name.upper()}") for name in REMOTE}
+def client_settings(args: argparse.Namespace) -> Settings:
+    """Return the settings with which this command connects to the group as a client."""
+    from coord._backends.settings import merge
+
+    given = {name: getattr(args, f"remote_{name}") for name in REMOTE} | {"endpoints": args.endpoints}
+    flags = {name: value for name, value in given.items() if value}
+    # With --endpoints, the name and the file may belong to a member of another group.
+    more = () if args.endpoints else ("name", "config")
+    found, sources = _read(*REMOTE, "endpoints", "secret", *more, flags=flags)
+    return merge({name: found[name] for name in (*REMOTE, "endpoints", "secret", "name") if name in found}, sources)
 
 
 def client_of(args: argparse.Namespace) -> ControlClient:
     """Connect to the selected node. For a remote group, start a client in this process and connect to that client."""
-    if endpoints := endpoints_of(args):
+    if endpoints_of(args):
         from coord.cli.remote import attach  # loads most of the library
 
-        return attach(endpoints, getattr(args, "timeout", None), **remote_settings(args))
+        return attach(client_settings(args), getattr(args, "timeout", None))
     addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
     if len(addresses) > 1:
         raise CommandError("Pass either --data-dir or --control, not both.", USAGE)

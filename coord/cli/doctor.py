@@ -18,7 +18,7 @@ from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._backends.discovery import locate
 from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
-from coord._consensus.security.keys import Keys
+from coord._backends.settings import Settings
 from coord._platform.clock import clock
 from coord.cli import checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
@@ -27,7 +27,7 @@ from coord.cli.dns_check import check_dns
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
-from coord.cli.settings import NodeSettings, add_arguments, settings_of
+from coord.cli.settings import add_arguments, settings_of
 from coord.cli.subparsers import Subparsers
 from coord.errors import ConfigurationError, Unavailable
 from coord.options import Options
@@ -81,7 +81,7 @@ def doctor(args: argparse.Namespace) -> int:
     return FAILED if counts[ERROR] else OK
 
 
-def _findings(settings: NodeSettings, setup: MemberSetup, control: Address, duration: float) -> Iterator[Finding]:
+def _findings(settings: Settings, setup: MemberSetup, control: Address, duration: float) -> Iterator[Finding]:
     """Run the checks, and yield each finding as soon as it is available."""
     yield from _some(_check_settings(settings, setup))
     yield checks.check_directory(setup)
@@ -122,7 +122,7 @@ def _some(finding: Finding | None) -> list[Finding]:
     return [] if finding is None else [finding]
 
 
-def _check_settings(settings: NodeSettings, setup: MemberSetup) -> Finding | None:
+def _check_settings(settings: Settings, setup: MemberSetup) -> Finding | None:
     """Check that `coord node` would accept the settings. Returns None if the member is already running."""
     if setup.reported is not None:
         return None
@@ -135,18 +135,18 @@ def _check_settings(settings: NodeSettings, setup: MemberSetup) -> Finding | Non
     return Finding("settings", PASSED, "the settings are consistent", why)
 
 
-def _collect_setup(settings: NodeSettings, control: Address) -> MemberSetup:
+def _collect_setup(settings: Settings, control: Address) -> MemberSetup:
     """Collect the member's settings. Values reported by a running member override the command-line settings."""
     keys, key_problem = None, ""
     try:
-        keys = Keys.load(settings.key, settings.allowed) if settings.key else None
+        keys = settings.load_keys()
     except ConfigurationError as error:
         key_problem = str(error)
     here = MemberSetup(
         settings.data_dir,
         keys=keys,
         key_problem=key_problem,
-        encrypted=bool(settings.key),
+        encrypted=bool(settings.key or settings.secret),
         insecure=settings.insecure,
         pid=holder_of(settings.data_dir),
     )
@@ -188,7 +188,7 @@ def _collect_setup(settings: NodeSettings, control: Address) -> MemberSetup:
     )
 
 
-def _with_dns_defaults(setup: MemberSetup, settings: NodeSettings) -> MemberSetup:
+def _with_dns_defaults(setup: MemberSetup, settings: Settings) -> MemberSetup:
     """Return `setup` with its DNS settings filled in, if the member uses DNS seeds.
 
     These settings are the seeds and the addresses that the member would choose.
@@ -212,7 +212,7 @@ def _with_dns_defaults(setup: MemberSetup, settings: NodeSettings) -> MemberSetu
     )
 
 
-def _addresses(settings: NodeSettings) -> Mapping[str, str]:
+def _addresses(settings: Settings) -> Mapping[str, str]:
     found = settings.peers
     if isinstance(found, DnsName):
         found = peer_list.resolve(found, _ANSWER_SECONDS)

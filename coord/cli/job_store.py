@@ -17,7 +17,7 @@ from coord._features.jobs.records import LOCK, timestamp
 from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.store import CoordinatorStore, JobHolder, JobStore
 from coord._platform.clock import clock
-from coord.cli.control import client_of, endpoints_of, remote_settings
+from coord.cli.control import client_of, client_settings, endpoints_of
 from coord.cli.output import complain
 from coord.cli.reading import reader_of
 from coord.cli.remote import start_client
@@ -31,8 +31,8 @@ _CONFLICT = "another writer is modifying or owns the job's keys under coord/once
 @contextmanager
 def job_store_of(args: argparse.Namespace, *, read_only: bool = False) -> Iterator[JobStore]:
     """Connect to the selected group. A read-only store also works while the member is stopped."""
-    if endpoints := endpoints_of(args):
-        client = start_client(endpoints, None, **remote_settings(args))
+    if endpoints_of(args):
+        client = start_client(client_settings(args), None)
         try:
             yield _ClientStore(caller_of(client))
         finally:

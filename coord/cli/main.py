@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from coord._backends.control.errors import FAILED, USAGE, CommandError, exit_code
 from coord._platform.platforms import check_platform
+from coord._platform.variables import misspellings
 from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.errors import CoordError
 
@@ -59,6 +60,8 @@ def _run(arguments: Sequence[str]) -> int:
         if arguments[0].startswith("-") and not arguments[0].startswith(("-h", "--h", "--v")):
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
+        for warning in misspellings():
+            complain(warning)
         code: int = args.func(args)
         return code
     finally:

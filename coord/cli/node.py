@@ -18,11 +18,12 @@ from contextlib import ExitStack, suppress
 from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, OK
 from coord._backends.member import take_commands_at
+from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
 from coord._platform.shutdown import LEAVE_SECONDS
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord.cli.output import complain, printable
-from coord.cli.settings import NodeSettings, add_arguments, settings_of
+from coord.cli.settings import add_arguments, settings_of
 from coord.cli.subparsers import Subparsers
 from coord.contrib import systemd
 from coord.errors import CoordError
@@ -47,8 +48,9 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def node(args: argparse.Namespace) -> int:
     settings = settings_of(args, os.environ)
-    address = control_address(settings.control, settings.data_dir, listen=True)
-    member = make(settings, Keys.load(settings.key, settings.allowed) if settings.key else None)
+    with settings.naming_sources():
+        address = control_address(settings.control, settings.data_dir, listen=True)
+    member = make(settings, settings.load_keys())
     if settings.voters is None:
         take_commands_at(member, address)
     _log_to_console()
@@ -73,27 +75,28 @@ def node(args: argparse.Namespace) -> int:
     return OK
 
 
-def make(settings: NodeSettings, keys: Keys | None) -> Node:
+def make(settings: Settings, keys: Keys | None) -> Node:
     """Create the member without starting it. Raises ConfigurationError for an invalid setting."""
-    return Node(
-        settings.name,
-        bind=settings.bind,
-        advertise=settings.advertise,
-        peers=settings.peers,
-        data_dir=settings.data_dir,
-        group=settings.group,
-        options=settings.options,
-        keys=keys,
-        registry=None,
-        metrics=settings.metrics,
-        insecure=settings.insecure,
-        expect=settings.expect,
-        join=settings.join,
-        seeds=settings.seeds,
-        leave_on_stop=settings.leave_on_stop,
-        voters=settings.voters,
-        on_majority_lost=settings.on_majority_lost,
-    )
+    with settings.naming_sources():
+        return Node(
+            settings.name,
+            bind=settings.bind,
+            advertise=settings.advertise,
+            peers=settings.peers,
+            data_dir=settings.data_dir,
+            group=settings.group,
+            options=settings.options,
+            keys=keys,
+            registry=None,
+            metrics=settings.metrics,
+            insecure=settings.insecure,
+            expect=settings.expect,
+            join=settings.join,
+            seeds=settings.seeds,
+            leave_on_stop=settings.leave_on_stop,
+            voters=settings.voters,
+            on_majority_lost=settings.on_majority_lost,
+        )
 
 
 #: A queue of shutdown reasons: None for a signal, or the error that stopped the member.
@@ -130,7 +133,7 @@ def _wait(member: Node, endings: _Endings) -> CoordError | None:
             return endings.get(timeout=SIGNAL_CHECK_SECONDS)
 
 
-def _print_startup_line(member: Node, settings: NodeSettings, control: Address) -> None:
+def _print_startup_line(member: Node, settings: Settings, control: Address) -> None:
     listens = f"listening on {settings.bind}, " if settings.bind else ""
     if settings.voters is None:
         count = len(member.status().members)

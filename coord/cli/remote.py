@@ -8,17 +8,16 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from coord._backends.client import ClientBackend
+from coord._backends.client import ClientBackend, process_name
 from coord._backends.control.client import ControlClient
 from coord._backends.control.listener import Listener, address_in
 from coord._backends.control.server import ControlServer
+from coord._backends.settings import Settings
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
-from coord._platform.strings import split_list
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.options import Options
@@ -27,7 +26,6 @@ from coord.options import Options
 _START_SECONDS, _END_SECONDS = 10.0, 1.0
 #: Connecting gets this many seconds even if `--timeout` is shorter, so that `--timeout 0` can try once.
 _START_SECONDS_MIN = 2.0
-_ETCD = "etcd://", "etcds://"
 
 
 class _UnwatchedBackend(ClientBackend):
@@ -44,34 +42,31 @@ class _UnwatchedBackend(ClientBackend):
         return remote
 
 
-def attach(endpoints: str, timeout: float | None, **settings: str | None) -> InProcessConnection:
+def attach(settings: Settings, timeout: float | None) -> InProcessConnection:
     """Like `start_client`, but return a control connection to the client."""
-    if endpoints.startswith(_ETCD):
+    if settings.is_etcd:
         raise ConfigurationError("This command needs a coord group. Only `coord job` accepts an etcd address.")
-    return InProcessConnection(start_client(endpoints, timeout, **settings))
+    return InProcessConnection(start_client(settings, timeout))
 
 
-def start_client(
-    endpoints: str, timeout: float | None, *, group: str | None, key: str | None, allowed: str | None
-) -> Client:
-    """Connect to the members at `endpoints`, which are separated by commas. Raises the errors of `Client.start`.
+def start_client(settings: Settings, timeout: float | None) -> Client:
+    """Connect to the endpoints in `settings`. Raises the errors of `Client.start`.
 
     `timeout` is the command's `--timeout`, or None if it has none.
     """
-    if allowed and key is None:
-        raise ConfigurationError("--key is missing. A client with a list of allowed keys needs its own key.")
-    keys = None if key is None else Keys.load(key, allowed)
-    seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
-    if endpoints.startswith(_ETCD):
-        return Client(endpoints, group=group or "coord", keys=keys).start(seconds)
-    addresses = split_list(endpoints)
+    # etcd rejects keys. Those in the environment are for coord groups.
+    keys = None if settings.is_etcd and (not settings.key or "key" in settings.sources) else settings.load_keys()
+    name = process_name(settings.name)
 
     def make(options: Options) -> Client:
-        client = Client(addresses, group=group or "coord", keys=keys, options=options)
-        set_backend(client, _UnwatchedBackend(client, addresses, name=None, keys=keys))
+        with settings.naming_sources():
+            client = Client(settings.addresses, group=settings.group, name=name, keys=keys, options=options)
+        if not settings.is_etcd:
+            set_backend(client, _UnwatchedBackend(client, settings.addresses, name=name, keys=keys))
         return client
 
-    return start_within_limit(make, seconds)
+    seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
+    return make(Options()).start(seconds) if settings.is_etcd else start_within_limit(make, seconds)
 
 
 def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Client:

@@ -9,9 +9,11 @@ from pathlib import Path
 import pytest
 
 from coord._backends.member_config import split_seeds
-from coord.cli.settings import NodeSettings, add_arguments, parse_peers, settings_of
+from coord._backends.settings import Settings
+from coord.cli.settings import add_arguments, settings_of
 from coord.errors import ConfigurationError
 from coord.options import Options
+from coord.peer_list import read as parse_peers
 
 needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
 
@@ -31,7 +33,7 @@ election_timeout = [0.5, 1.0]
 """
 
 
-def read(*flags: str, **environment: str) -> NodeSettings:
+def read(*flags: str, **environment: str) -> Settings:
     parser = argparse.ArgumentParser()
     add_arguments(parser)
     return settings_of(parser.parse_args(flags), environment)
@@ -49,7 +51,7 @@ def test_flags_alone() -> None:
         *("--group", "g", "--control", "ipc:///c", "--peers", "a=tcp://127.0.0.1:2,", "--insecure"),
         *("--option", "heartbeat=0.1", "--option", "election_timeout=[0.5,1]", "--option", "fsync=inline"),
     )
-    assert found == NodeSettings(
+    assert found == Settings(
         name="a",
         bind="tcp://127.0.0.1:1",
         advertise="tcp://127.0.0.1:2",

@@ -1,0 +1,155 @@
+"""A handle from `from_env` in each deployment, and the `coord` command with the same variables."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import coord
+import coord.aio
+from cli.harness import STEADY, Process, environment, error_line, output, run
+from coord.environment import command_variables
+from support.checkout import ROOT, TESTS
+from support.etcd_servers import Etcd
+from support.ports import free_addresses, free_port
+from support.waiting import LONG_WAIT, MAX_WAIT
+
+SECRET = "17" * 32
+
+
+def start_member(address):
+    return coord.Node("a", bind=address, group="orders", keys=coord.Keys(SECRET), registry=None)
+
+
+@pytest.fixture(params=["open", "client", "etcd"])
+def deployment(request):
+    """The variables of a deployment, whose servers are running."""
+    if request.param == "open":
+        yield {"COORD_DATA_DIR": "shared"}
+    elif request.param == "client":
+        with start_member(address := next(free_addresses())):
+            yield {"COORD_ENDPOINTS": address, "COORD_GROUP": "orders", "COORD_SECRET": SECRET}
+    else:
+        with Etcd(1, "--unsafe-no-fsync", "--bcrypt-cost=4") as etcd:
+            etcd.call("auth/user/add", name="root", password="hunter2")
+            etcd.call("auth/role/add", name="root")
+            etcd.call("auth/user/grant", user="root", role="root")
+            etcd.call("auth/enable")
+            yield {"COORD_ENDPOINTS": etcd.address.replace("://", "://root:hunter2@")}
+
+
+@pytest.fixture
+def use(monkeypatch, directory):
+    """Return a function that gives this process the variables of a deployment."""
+    monkeypatch.chdir(directory)
+    return lambda variables: [monkeypatch.setenv(name, value) for name, value in variables.items()]
+
+
+def run_program(scenario, directory, **variables):
+    done = subprocess.run(
+        [sys.executable, Path(__file__).with_name("from_env_program.py"), scenario],
+        env=environment(PYTHONPATH=os.pathsep.join(map(str, (ROOT, TESTS))), COORD_OPTIONS=STEADY, **variables),
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        timeout=LONG_WAIT,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done
+
+
+def test_forks_and_restarts(deployment, directory):
+    done = run_program("forks_and_restarts", directory, **deployment)
+    assert done.stdout == "70\n"
+    endpoints = deployment.get("COORD_ENDPOINTS", "").replace("root:hunter2@", "")
+    role = f"a client of {'etcd at ' * ('etcd' in endpoints)}{endpoints}" if endpoints else "part of a single-machine"
+    assert f"this process is {role}" in done.stderr
+    assert "hunter2" not in done.stderr and SECRET not in done.stderr
+    assert (directory / "shared").exists() == (not endpoints)
+
+
+@pytest.mark.parametrize("deployment", ["client", "etcd"], indirect=True)
+def test_clients_share_the_metrics_port(deployment, directory):
+    run_program("shares_the_metrics_port", directory, COORD_METRICS=str(free_port()), **deployment)
+
+
+def test_a_client_starts_after_a_failed_start(use):
+    address = next(free_addresses())
+    use({"COORD_ENDPOINTS": address, "COORD_GROUP": "orders", "COORD_SECRET": SECRET})
+    here = coord.from_env()
+    with pytest.raises(coord.Unavailable):
+        here.start(0.1)
+    with start_member(address), here:
+        here.config.put("k", 1, timeout=MAX_WAIT)
+
+
+def test_an_etcd_client_starts_after_a_failed_start(use):
+    with Etcd() as etcd:
+        use({"COORD_ENDPOINTS": etcd.address})
+        here = coord.from_env()
+        etcd.servers[0].kill()
+        with pytest.raises(coord.Unavailable):
+            here.start(0.1)
+        etcd.servers[0].start()
+        with here.start(MAX_WAIT):
+            here.config.put("k", 1, timeout=MAX_WAIT)
+        here.stop()
+
+
+def test_the_command_needs_no_flags(deployment, use):
+    # An image sets the directory for every deployment, and it still has the data of an earlier one.
+    coord.open(data_dir="shared", registry=None).stop()
+    use({"COORD_DATA_DIR": "shared", "COORD_PORT": "tcp://10.0.0.1:7400", **deployment})
+    with coord.from_env() as here:
+        here.once("report", key="monday")(lambda: None)()
+        assert "report" in output("job", "ls")
+
+
+def test_the_command_prefers_a_running_member_to_the_endpoints(directory):
+    with coord.open(data_dir=directory, registry=None) as here:
+        here.config["k"] = "local"
+        assert output("get", "k", COORD_DATA_DIR=str(directory), COORD_ENDPOINTS=next(free_addresses())) == "local\n"
+
+
+def test_the_command_gets_the_defaults_of_the_application(use):
+    with start_member(address := next(free_addresses())) as member:
+        member.config["k"] = "remote"
+        here = coord.aio.from_env(endpoints=[address], group="orders", keys=coord.Keys(SECRET))
+        assert output("get", "k", **command_variables(here)) == "remote\n"
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
+def test_the_command_finds_the_member_in_the_file(use, directory):
+    (directory / "coord.toml").write_text('data_dir = "from-file"')
+    use({"COORD_CONFIG": "coord.toml"})
+    with coord.from_env(data_dir="shared") as here:
+        here.config["k"] = "file"
+        assert output("get", "k") == "file\n"
+
+
+def test_a_node_and_its_clients_use_the_secret(directory):
+    address, secret = next(free_addresses()), {"COORD_SECRET": SECRET}
+    node = Process("node", COORD_NAME="a", COORD_BIND=address, COORD_DATA_DIR=str(directory), **secret)
+    try:
+        node.wait_for("a runs")
+        # A client does not need COORD_VOTERS, so its value does not matter.
+        assert output("leader", COORD_ENDPOINTS=address, COORD_VOTERS="many", **secret) == "a\n"
+        assert "only one end of the connection has keys" in error_line(1, "leader", COORD_ENDPOINTS=address)
+        bench = run("bench", "put", "--seconds", "0.1", COORD_DATA_DIR=str(directory), **secret)
+        assert "calls/s" in bench.stdout, bench.stderr
+    finally:
+        node.end(signal.SIGTERM)
+
+
+def test_errors_of_the_command_name_the_variable(directory):
+    assert "COORD_ENDPOINTS" in error_line(2, "get", "k", COORD_ENDPOINTS="localhost")
+    assert "cannot use COORD_ENDPOINTS" in error_line(2, "status", COORD_ENDPOINTS="tcp://127.0.0.1:1")
+    assert "COORD_SECRET" in error_line(2, "get", "k", COORD_ENDPOINTS="tcp://127.0.0.1:1", COORD_SECRET="short")
+    assert "COORD_BIND" in error_line(2, "node", "-d", str(directory), COORD_BIND="7400")
+    assert "Did you mean COORD_DATA_DIR?" in run("get", "k", COORD_DATADIR=str(directory)).stderr

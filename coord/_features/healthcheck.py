@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextvars import Context
 from typing import TYPE_CHECKING
 
 from coord._platform.callbacks import check_result
@@ -35,7 +36,7 @@ def watch_health(session: Session, loop: Loop, healthcheck: Callable[[], object]
     def work() -> None:
         before = ""
         while not ended.wait(options.keepalive):
-            problem = _problem(healthcheck)
+            problem = Context().run(_problem, healthcheck)  # a request may have started this thread
             if problem != before:
                 _log.warning(
                     "%s: %s",

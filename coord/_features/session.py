@@ -116,8 +116,8 @@ class Session:
 def _call(fn: Callable[[str], object], state: str) -> None:
     try:
         check_ignored(fn(state), "session.on_change")
-    except Exception:
-        _log.exception("a session callback raised an exception for state %s. It stays registered.", state)
+    except Exception as error:
+        _log.failure(error, "a session callback raised an exception for state %s. It stays registered.", state)
 
 
 def _nothing() -> None:

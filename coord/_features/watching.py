@@ -7,6 +7,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from numbers import Real
 
@@ -108,12 +109,14 @@ class _WatchSource:
                     _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
                 return
+            context = Context()  # one for each event, as for other callbacks
             try:
-                check_ignored(self._callback(event), "watch(callback=...)")
+                check_ignored(context.run(self._callback, event), "watch(callback=...)")
             except KeyboardInterrupt:
                 raise
             except BaseException:
-                _log.exception("The watch callback for prefix %r raised an error. The watch continues.", watch.prefix)
+                message = "The watch callback for prefix %r raised an error. The watch continues."
+                context.run(_log.exception, message, watch.prefix)
             finally:
                 self._delivering = None
         self.deliver_soon(watch)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from coord._consensus.wire.job_summary import LOCK
 from coord._features.election import begin_close_all
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS
+from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS, is_finishing_early
 
 if TYPE_CHECKING:
     from coord._features.calls.caller import Caller
@@ -25,7 +25,8 @@ def begin_finishing(caller: Caller) -> None:
         caller.jobs.stopping = True
     for worker in caller.shard_workers[:]:
         worker.begin_close()
-    caller.jobs.closing += begin_close_all(caller)
+    # An exit handler may still call a `leader_only` function.
+    caller.jobs.closing += begin_close_all(caller, only_with_work=is_finishing_early())
 
 
 def finish(caller: Caller, timeout: float) -> bool:

@@ -2,6 +2,9 @@
 
 Other processes then need not wait for their sessions to expire. Nothing runs if the process is killed or terminated by
 an unhandled signal. SIGTERM is handled only if the application opts in.
+
+The work finishes as soon as the application has ended, while executors still accept tasks. The coordinators stop later,
+in an `atexit` handler, because the application's own handlers may use them.
 """
 
 from __future__ import annotations
@@ -11,9 +14,10 @@ import os
 import signal
 import sys
 import threading
-from typing import Protocol
+from typing import Literal, Protocol
 
 from coord._platform.clock import clock
+from coord._platform.exit_threads import application_threads, before_executors_close, has_application_ended
 from coord._platform.forks import WeakOrderedSet
 from coord.errors import ConfigurationError
 
@@ -43,17 +47,21 @@ _started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
+#: How far the exit has got, and the seconds that it has already waited for running work.
+_phase: Literal["running", "finishing", "handlers", "stopping"] = "running"
+_waited = 0.0
 
 
 def register(obj: Stoppable, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
-    global _pid
+    global _pid, _phase, _waited
     if _pid != os.getpid():
         if not _pid:
             atexit.register(_stop_all)
-        _pid = os.getpid()
+            before_executors_close(_finish_early)
+        _pid, _phase, _waited = os.getpid(), "running", 0.0
         _started.clear()
         _leaving.clear()
         _hook_into_child_exit()
@@ -64,6 +72,16 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
 def unregister(obj: Stoppable) -> None:
     _started.discard(obj)
     _leaving.discard(obj)
+
+
+def is_finishing_early() -> bool:
+    """Return whether the exit is waiting for running work, and has yet to run the application's exit handlers."""
+    return _phase == "finishing"
+
+
+def in_exit_handler() -> bool:
+    """Return whether the caller is an exit handler of the application that runs after the work has finished."""
+    return _phase == "handlers" and threading.get_ident() == threading.main_thread().ident
 
 
 def exit_on_sigterm(wanted: bool) -> None:
@@ -104,30 +122,47 @@ def _hook_into_child_exit() -> None:
 def _stop_after_threads() -> None:
     """Stop all objects once the application's threads have ended. Before Python 3.13, finalizers run earlier."""
 
-    def running() -> list[threading.Thread]:
-        exempt = threading.current_thread(), threading.main_thread()
-        return [each for each in threading.enumerate() if each.is_alive() and not each.daemon and each not in exempt]
-
     def wait_and_stop() -> None:
-        while threads := running():
+        while threads := application_threads():
             threads[0].join()
         _stop_all()
 
-    if running():
+    _finish_early()
+    if application_threads():
         # Not on this thread: an executor's threads end only after the finalizers have returned.
         threading.Thread(target=wait_and_stop, name="coord-exit", daemon=False).start()
     else:
         _stop_all()
 
 
-def _stop_all(**signal_arguments: object) -> None:
-    if _pid != os.getpid():
-        return
-    started, everything = clock(), _started.all() + _leaving.all()
+def _finish_early() -> None:
+    """Finish the running work, unless threads of the application continue and may rely on it."""
+    global _phase, _waited
+    is_needed = _pid == os.getpid() and _phase == "running" and (_started.all() or _leaving.all())
+    if is_needed and has_application_ended():
+        # If Ctrl-C interrupts the wait, `_stop_all` must not wait again.
+        started, _phase, _waited = clock(), "finishing", FINISH_SECONDS
+        try:
+            _finish_all(started)
+            _waited = clock() - started
+        finally:
+            _phase = "handlers"
+
+
+def _finish_all(started: float) -> None:
+    everything = _started.all() + _leaving.all()
     for obj in everything:
         obj.begin_finishing()
     for obj in everything:
         obj.finish(max(0.0, started + FINISH_SECONDS - clock()))
+
+
+def _stop_all(**signal_arguments: object) -> None:
+    global _phase
+    if _pid != os.getpid():
+        return
+    started, _phase = clock() - _waited, "stopping"
+    _finish_all(started)
     now = clock()
     for objects, deadline in (
         (_started, now + _EXIT_SECONDS),

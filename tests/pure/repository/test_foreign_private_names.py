@@ -29,6 +29,11 @@ LISTED = {
         "_on_connect_isolation_level": "is_autocommit",
     },
     "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of", "_rused": "_has_lent"},
+    "coord/_platform/exit_threads.py": {
+        "_register_atexit": "before_executors_close",
+        "_threads_wakeups": "_is_idle_executor",
+        "_threads_queues": "_is_idle_executor",
+    },
     "coord/_platform/scopes.py": {"_exit_callbacks": "exit_stack_of"},
     "coord/_platform/threads.py": {
         "_cond": "ReentrantEvent.__init__",

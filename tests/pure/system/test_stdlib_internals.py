@@ -5,16 +5,32 @@ from __future__ import annotations
 import argparse
 import sys
 import threading
-from concurrent.futures import Future, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AsyncExitStack, ExitStack, nullcontext
 from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from coord._platform import scopes, threads
+from coord._platform import exit_threads, scopes, threads
 from coord.cli import completion
 from coord.cli.parser import actions_of
 from support.internals import relies_on
+from support.waiting import until
+
+
+def test_executors():
+    is_idle, release = exit_threads._is_idle_executor, threading.Event()
+    with relies_on("threading._register_atexit", exit_threads.before_executors_close):
+        assert callable(threading._register_atexit)
+    with relies_on("_threads_queues and _threads_wakeups", is_idle), ThreadPoolExecutor(1) as pool:
+        worker = pool.submit(threading.current_thread).result()
+        until(lambda: is_idle(worker))
+        pool.submit(release.wait)
+        try:
+            until(lambda: is_idle(worker) is False)
+        finally:
+            release.set()
+        assert is_idle(threading.current_thread()) is None
 
 
 def test_argparse():

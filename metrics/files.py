@@ -15,6 +15,7 @@ import fcntl
 import itertools
 import os
 import struct
+import weakref
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -23,6 +24,7 @@ from typing import Any
 import msgpack
 
 from coord._consensus.storage.directory import IDENTITY, boot_id
+from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.ownership import keep_owner
 from coord.metrics.names import Table
@@ -88,11 +90,43 @@ class MetricsDirectory:
             file.write(dict(table))
         return table
 
+    def is_scraped(self) -> bool:
+        """Return whether a process holds a `ScrapeMark` on the directory, or whether that is unknown."""
+        descriptors = Descriptors()
+        try:
+            fd = descriptors.open(self.path, os.O_RDONLY)
+            try:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(fd, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
+            finally:
+                descriptors.close(fd)
+        except OSError:
+            return True
+        return False
+
     def _open(self, name: str, flags: int) -> MetricsFile:
         if flags & os.O_CREAT:
             # A member refuses a directory that has files but no identity, so add none to one that was wiped.
             os.stat(os.path.join(self.path, IDENTITY))
         return MetricsFile(os.path.join(self.path, name), flags, self._seed)
+
+
+class ScrapeMark:
+    """Shows the member that this process serves scrapes, until the object is dropped. May raise OSError.
+
+    The mark is a shared lock on the directory, because a scrape must not write to a disk that may be stalled.
+    """
+
+    def __init__(self, path: str) -> None:
+        self.since = clock()
+        self._path, self._pid, descriptors = path, os.getpid(), Descriptors()
+        self._fd = descriptors.open(path, os.O_RDONLY)
+        weakref.finalize(self, descriptors.close, self._fd).atexit = False
+        fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+    def is_valid(self) -> bool:
+        """Return False in a forked child, and if the directory has been replaced."""
+        return self._pid == os.getpid() and os.path.samestat(os.fstat(self._fd), os.stat(self._path))
 
 
 class MetricsFile:

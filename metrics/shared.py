@@ -3,6 +3,9 @@
 Each process publishes its metrics to a file (`coord.metrics.files`), and a scrape in any process aggregates the files.
 All processes read the counters from the files, even their own, so that a counter never decreases when a load balancer
 sends consecutive scrapes to different workers.
+
+A member rewrites its file periodically, which shows that it is not paused. It starts doing so at the first scrape,
+because each write wakes a development server's reloader if the data directory is inside the project.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import os
 import sys
 import threading
 import time
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -21,7 +25,7 @@ from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
-from coord.metrics.files import MetricsDirectory, MetricsFile
+from coord.metrics.files import MetricsDirectory, MetricsFile, ScrapeMark
 from coord.metrics.names import REFRESH_SECONDS
 
 _log = Log("coord.metrics")
@@ -37,6 +41,16 @@ _STALE_SECONDS = 5.0
 _THREAD_SECONDS = 0.5
 #: Seconds that an exiting process waits for its last write. No caller's timeout applies, and the host may be busy.
 _EXIT_SECONDS = 5.0
+#: The prefixes of the families that change even while a member is idle.
+_RESTLESS = (
+    "coord_loop_",
+    "coord_messages_sent",
+    "coord_messages_received",
+    "coord_peer_round_trip_",
+    "coord_raft_leader_contact_",
+)
+#: The timestamp of a member's file that is only rewritten after a change. Earlier releases treat it as always fresh.
+_UNTIL_CHANGED = math.inf
 
 _publishers: forks.WeakOrderedSet[Publisher] = forks.WeakOrderedSet()
 
@@ -161,9 +175,13 @@ class Publisher:
             deleted.close()
 
     def _write(self, file: MetricsFile, content: dict[str, Any]) -> None:
-        if content != self._written:
-            file.write({**content, "at": clock()})
-            self._written = content
+        compared, at = content, clock()
+        if self._member and not self._closed and not self.directory.is_scraped():
+            content, at = {**content, "gauges": _steady(content["gauges"])}, _UNTIL_CHANGED
+            compared = {**content, "counters": _steady(content["counters"])}
+        if compared != self._written:
+            file.write({**content, "at": at})
+            self._written = compared
         self._behind_since = math.inf
 
     def _content(self, reading: MetricsReading) -> dict[str, Any]:
@@ -180,6 +198,10 @@ class Publisher:
             "session": reading.session,
             "sessions": reading.sessions,
         }
+
+
+def _steady(numbers: dict[Key, float]) -> dict[Key, float]:
+    return {key: value for key, value in numbers.items() if not str(key[0]).startswith(_RESTLESS)}
 
 
 def _flush_all(**_: object) -> None:
@@ -208,6 +230,7 @@ class SharedSource:
     def __init__(self, group: str, name: str, path: str) -> None:
         self.group, self.name = group, name
         self._directory = MetricsDirectory(path)
+        self._mark: ScrapeMark | None = None
 
     def read(self) -> dict[Key, float]:
         contents, now = self._contents(), clock()
@@ -220,11 +243,21 @@ class SharedSource:
                     total.merge_gauge(key, value)
         return with_labels(total, self._directory.names(), now)
 
+    def _mark_scraped(self) -> float:
+        """Ask the member for periodic writes, and return the time of the first such request."""
+        with suppress(OSError):  # the member may be testing the lock, so the next scrape tries again
+            if self._mark is None or not self._mark.is_valid():
+                self._mark = ScrapeMark(self._directory.path)
+            return self._mark.since
+        return clock()
+
     def _contents(self) -> list[dict[str, Any]]:
         """Return the content of each metrics file. The gauges of processes that have exited are omitted."""
-        contents = {}
+        contents, scraped_since = {}, self._mark_scraped()
         for file in self._directory.files():
             content = contents[file.path] = file.read()
+            if content.get("at") == _UNTIL_CHANGED:
+                content["at"] = scraped_since  # a member that is not paused resumes its periodic writes
             if not file.has_writer():
                 content["gauges"] = {}
         for publisher in _publishers.all():

@@ -97,6 +97,17 @@ ALERTS = (
         "the schedule was removed from the code, use `coord job remove`.",
     ),
     Alert(
+        "CoordWorkUnserved",
+        WARNING,
+        # Longer than a migration at startup or a rolling deployment usually leaves the work without a process.
+        "5m",
+        "max by (group) (coord_unserved_work unless on (group, node) coord_raft_has_leader == 0) > 0 "
+        f"unless on (group) {_UNAVAILABLE}",
+        f"{_GROUP} has schedules, elections or shards that no process serves.",
+        "The logs name the work, and the reason why each process does not serve it. Add the plugin for your framework, "
+        "call start() in the processes that should run the work, or set COORD_SERVE=1 for them.",
+    ),
+    Alert(
         "CoordJobPaused",
         WARNING,
         "5m",

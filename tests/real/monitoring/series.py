@@ -51,6 +51,7 @@ def _application(node):
         of("coord_lock_losses_total", node, reason="stopped"): rising(1),
         of("coord_jobs_total", node, result="failed"): steady(0),
         of("coord_hook_errors_total", node): steady(0),
+        of("coord_unserved_work", node): steady(0),
         of("coord_job_runs_total", node, name="report", result="succeeded"): steady(0),
         of("coord_job_runs_total", node, name="report", result="failed"): steady(0),
         of("coord_job_last_success_timestamp_seconds", node, name="report"): steady(100),

@@ -67,6 +67,7 @@ def without(prefix, node=""):
 CASES = {
     "CoordJobsFail": job(steady(2), steady(100)),
     "CoordScheduleOverdue": schedule(rising(60)),
+    "CoordWorkUnserved": all_of("coord_unserved_work", steady(2), NODES),
     "CoordJobPaused": {of("coord_job_paused_seconds", "b", name="report"): steady(90_000)},
     "CoordElectionNoLeader": election(steady(0)),
     "CoordShardsUnowned": all_of("coord_shards_unowned", steady(4)),
@@ -183,6 +184,13 @@ SCENARIOS = {
         None,
     ),
     "etcd election has no leader": (silent(*MEMBERS), "CoordElectionNoLeader"),
+    "work is unserved during a deployment": (all_of("coord_unserved_work", step(0, 1, 37)), None),
+    "only a client declares unserved work": ({of("coord_unserved_work", "client"): steady(1)}, "CoordWorkUnserved"),
+    "unserved work without a Raft leader": (CASES["CoordWorkUnserved"] | CASES["CoordNoLeader"], "CoordNoLeader"),
+    "a partitioned member sees no serving process": (
+        {of("coord_unserved_work", "b"): steady(1)} | CASES["CoordMemberNoLeader"],
+        "CoordMemberNoLeader",
+    ),
     "items fail over": (all_of("coord_shards_unowned", step(0, 4, 39)), None),
     "items wait for a slow owner": (all_of("coord_shards_waiting", steady(1), NODES), None),
     "items without a Raft leader": (CASES["CoordShardsUnowned"] | CASES["CoordNoLeader"], "CoordNoLeader"),

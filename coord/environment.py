@@ -6,14 +6,18 @@ import os
 import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
-from typing import Any, Literal
+from functools import partial
+from typing import Any, Literal, cast
 
 import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.settings import Settings, merge, read
+from coord._backends.shared import SharedBackend
+from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.coordinator import backend_of
+from coord._features.calls.serving import Serving
+from coord._features.coordinator import Coordinator, backend_of
 from coord._platform import shutdown, variables
 from coord._platform.logs import Log, blocking_logger
 from coord._platform.paths import expand_path
@@ -109,7 +113,7 @@ def from_env(
     caller, deployment = caller_of(here), _describe(settings, keys)
     caller.serving.explicit = True
     # Not now, because applications often configure logging after they have imported their coordinator.
-    caller.at_each_start(lambda loop: _log.info("%s: %s", loop.name, deployment))
+    caller.at_each_start(partial(_log_deployment, caller.serving, deployment))
     _chosen[caller] = settings, keys
     return here
 
@@ -206,6 +210,11 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
     )
 
 
+def _log_deployment(serving: Serving, deployment: str, loop: Loop) -> None:
+    if not serving.always:  # `coord.testing.in_memory` has replaced the deployment
+        _log.info("%s: %s", loop.name, deployment)
+
+
 def _describe(settings: Settings, keys: Keys | None) -> str:
     """Return the log line that names the deployment. It contains no secret."""
     if settings.is_etcd:
@@ -246,8 +255,8 @@ def command_variables(here: HasCaller) -> dict[str, str]:
     Raises ConfigurationError for a client whose `keys=` lists the members in code, which no variable can express.
     """
     if (chosen := _chosen.get(caller_of(here))) is None:
-        opened = getattr(here, "sync", here)
-        return {"COORD_DATA_DIR": str(opened._config.data_dir)} if isinstance(opened, Opened) else {}
+        backend = backend_of(cast(Coordinator, getattr(here, "sync", here)))
+        return {"COORD_DATA_DIR": str(backend.config.data_dir)} if isinstance(backend, SharedBackend) else {}
     settings, keys = chosen
     names = ("endpoints",) if settings.endpoints else (*_MEMBERSHIP, "data_dir", "metrics", "insecure")
     values = {name: getattr(settings, name) for name in (*names, "group", "name")}

@@ -25,6 +25,7 @@ from coord.peer_list import DnsName
 
 _ETCD = "etcd://", "etcds://"
 _IN_FILE = sorted((*TEXTS, *SWITCHES, *COUNTS, "peers", "options"))
+_SETTABLE = {*_IN_FILE, "secret"}
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
 _OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
@@ -131,6 +132,9 @@ class Settings:
             ]
             if notes:
                 message = f"{message.removesuffix('.')}. Here, {', and '.join(notes)}."
+                for setting in dict.fromkeys(re.findall(r"\b(\w+)=", message)):
+                    if (name := "secret" if setting == "keys" else setting) in _SETTABLE - self.sources.keys():
+                        message += f" {name_of(name)} sets {setting}."
             if (message := _without_passwords(message)) == str(error):
                 raise
             raise ConfigurationError(message) from None

@@ -236,6 +236,12 @@ def test_constructors(tmp_path):
         assert "wrong" not in here.name
 
 
+@covers(name="from_env", group="from_env")
+def test_from_env(tmp_path):
+    with coord.from_env(name=Odd("m"), group=member("g"), data_dir=Odd(str(tmp_path)), registry=None) as here:
+        assert (f"{here.group}", here.name[:2]) == ("g", "m-")
+
+
 @covers(resource=of("FenceGuard", "accept check newest writing"))
 def test_fenced_resources(tmp_path):
     for guard in (coord.FenceGuard(), coord.FenceGuard.sqlite(tmp_path / "db")):

@@ -14,6 +14,7 @@ import coord
 import coord.aio
 from cli.harness import STEADY, Process, environment, error_line, output, run
 from coord.environment import command_variables
+from coord.testing import in_memory
 from support.checkout import ROOT, TESTS
 from support.etcd_servers import Etcd
 from support.ports import free_addresses, free_port
@@ -100,6 +101,16 @@ def test_an_etcd_client_starts_after_a_failed_start(use):
         with here.start(MAX_WAIT):
             here.config.put("k", 1, timeout=MAX_WAIT)
         here.stop()
+
+
+def test_in_memory_replaces_the_deployment(use, caplog):
+    caplog.set_level("INFO", "coord.host")
+    use({"COORD_ENDPOINTS": f"etcd://127.0.0.1:{free_port()}"})
+    here = coord.from_env()
+    with in_memory(here) as member:
+        here.config["k"] = 1
+        assert member.config["k"] == 1
+    assert not any("a client of etcd" in message for message in caplog.messages)
 
 
 def test_the_command_needs_no_flags(deployment, use):

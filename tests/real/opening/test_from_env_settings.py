@@ -116,8 +116,8 @@ def test_etcd_ignores_the_default_keys(from_env):
         ({"PEERS": PEERS, "NAME": "d"}, "PEERS NAME"),
         ({"PEERS": PEERS, "NAME": "a", "BIND": MEMBER, "SEEDS": MEMBER}, "PEERS SEEDS"),
         ({"PEERS": PEERS, "NAME": "a", "BIND": MEMBER, "EXPECT": 1}, "EXPECT"),
-        ({"SEEDS": DNS}, "SEEDS"),
-        ({"SEEDS": DNS, "VOTERS": 3}, "SEEDS"),
+        ({"SEEDS": DNS}, "SEEDS VOTERS"),
+        ({"SEEDS": DNS, "VOTERS": 3}, "SEEDS SECRET INSECURE"),
         ({"SEEDS": DNS, "VOTERS": 4}, "VOTERS"),
         ({"SEEDS": DNS, "VOTERS": 3, "LEAVE_ON_STOP": 1}, "VOTERS LEAVE_ON_STOP"),
         ({"VOTERS": "three"}, "VOTERS"),
@@ -185,6 +185,11 @@ def test_the_call_starts_and_creates_nothing(from_env, tmp_path):
     assert command_variables(here)["COORD_DATA_DIR"] == str(tmp_path / "shared")
     assert set(threading.enumerate()) <= before
     assert not list(tmp_path.iterdir())
+
+
+def test_the_command_gets_the_directory_of_an_open_handle(tmp_path):
+    assert command_variables(coord.aio.open(data_dir=tmp_path)) == {"COORD_DATA_DIR": str(tmp_path.resolve())}
+    assert command_variables(coord.Client(MEMBER)) == {}
 
 
 def test_only_a_misspelling_is_reported(from_env, caplog):

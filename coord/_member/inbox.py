@@ -37,10 +37,9 @@ from coord._consensus.wire.peer_messages import (
     Leave,
     PaxosMessages,
     RecoveryMessage,
+    Referral,
     SeedMessage,
-    SeekResponse,
 )
-from coord._member.referrals import REFERRAL
 from coord._platform.logs import Log
 from coord.transports.base import Arrival
 
@@ -152,7 +151,7 @@ class Inbox:
         elif isinstance(message, Introduction):
             replica.joining.introduced(sender, message)
             replica.referrals.answer(sender, message)
-        elif isinstance(message, SeekResponse) and message.seed == REFERRAL:
+        elif isinstance(message, Referral):
             replica.referrals.on_referral(sender, message)
         elif isinstance(message, SeedMessage):
             replica.discovery.step(sender, message)

@@ -14,17 +14,13 @@ from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity, same_cluster
 from coord._consensus.wire.peer_codec import encode
-from coord._consensus.wire.peer_messages import Introduction, SeedStatus, SeekResponse
+from coord._consensus.wire.peer_messages import Introduction, MemberAddress, Referral
 from coord._consensus.wire.version import active
 from coord._member.admission import is_address
 from coord.transports.base import UNNAMED_PREFIX
 
 if TYPE_CHECKING:
     from coord._member.replica import Replica
-
-#: A `SeekResponse` with this number is a referral, and its text is "NAME ADDRESS". No probe has the number, so earlier
-#: releases ignore the message.
-REFERRAL = 1 << 40
 
 
 class Referrals:
@@ -39,16 +35,16 @@ class Referrals:
     def answer(self, sender: Identity, message: Introduction) -> None:
         """Respond to an introduction with referrals if its sender has moved."""
         replica = self._replica
-        membership = replica.core.membership
-        if not self._has_moved(sender, message.address) or not active("seeds", membership.protocol):
+        _, committed = replica.core.history.at(replica.core.commit)
+        if not self._has_moved(sender, message.address) or not active("referrals", committed.protocol):
             return
         for name, address in replica.peers().items():
-            if name != sender.name and name in membership.members:
-                referral = SeekResponse(0, REFERRAL, SeedStatus.UNAVAILABLE, f"{name} {address}")
+            if name != sender.name and name in replica.core.membership.members:
+                referral = Referral(0, MemberAddress(name, address))
                 replica.reply(replica.refusals.route, self._encode(sender.name, referral))
 
-    def on_referral(self, sender: Identity, message: SeekResponse) -> None:
-        name, _, address = message.text.partition(" ")
+    def on_referral(self, sender: Identity, message: Referral) -> None:
+        name, address = message.member
         if self._is_member(sender) and is_address(address):
             self._addresses[sender.name, name] = address
             self._connect()
@@ -98,7 +94,7 @@ class Referrals:
         members = self._replica.core.membership.members
         return self._is_member(identity) and address not in ("", members[identity.name].address)
 
-    def _encode(self, name: str, message: Introduction | SeekResponse) -> bytes:
+    def _encode(self, name: str, message: Introduction | Referral) -> bytes:
         identity, membership = self._replica.identity, self._replica.core.membership
         incarnation = membership.members[name].incarnation
         return encode(identity, name, message, recipient_incarnation=incarnation, version=membership.protocol)

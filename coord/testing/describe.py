@@ -66,6 +66,7 @@ from coord._consensus.wire.peer_messages import (
     PaxosMessages,
     RecoveryProbe,
     RecoveryReport,
+    Referral,
     Seek,
     SeekResponse,
 )
@@ -227,6 +228,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     SeekResponse: lambda m: f"seed {m.seed} standing {m.status} {m.text}",
     BootstrapMessage: lambda m: f"promised {m.record.promised} accepted {m.record.accepted}",
     Introduction: lambda m: f"at {m.address}",
+    Referral: lambda m: f"{m.member.name} at {m.member.address}",
     MemberAlive: lambda m: f"session {m.session:x} in process {m.pid}",
     PaxosMessages: lambda m: f"{len(m.body)} bytes",
     ChangeRequest: lambda m: f"number {m.number}: {m.change.kind} {m.change.name} of membership {m.change.expected}",

@@ -72,10 +72,12 @@ from coord._consensus.wire.peer_messages import (
     KeepaliveResponses,
     Keepalives,
     Leave,
+    MemberAddress,
     MemberAlive,
     PaxosMessages,
     RecoveryProbe,
     RecoveryReport,
+    Referral,
     Seek,
     SeekResponse,
 )
@@ -125,6 +127,21 @@ class _TextTail(_Tail):
         if len(frame) - offset > TEXT_BYTES_MAX:
             raise BadFrame("length", f"a string is too long ({len(frame) - offset} bytes)")
         return frame[offset:].decode()
+
+
+class _MemberAddressTail(_Tail):
+    """A member's name, a space, and its address. A name never contains a space."""
+
+    _ADDRESS = _TextTail()
+
+    def write(self, value: MemberAddress) -> list[bytes]:
+        return [value.name.encode(), b" ", *self._ADDRESS.write(value.address)]
+
+    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> MemberAddress:
+        space = frame.find(b" ", offset, offset + NAME_BYTES_MAX + 1)
+        if space < 0 or not is_name(name := frame[offset:space].decode()):
+            raise BadFrame("field", "an address does not follow a valid member name")
+        return MemberAddress(name, self._ADDRESS.read(frame, space + 1, term, fixed))
 
 
 class _ChangeTail(_Tail):
@@ -281,6 +298,7 @@ def _none(fixed: tuple[Any, ...]) -> tuple[int, ...]:
 
 
 #: Kind numbers are permanent. A new or changed message gets a new number, and `since` is the version that added it.
+#: The numbers 32 to 95 belong to `coord._consensus.wire.client_codec`.
 _KINDS: dict[int, _PeerKind] = {
     kind.number: kind
     for kind in (
@@ -317,6 +335,7 @@ _KINDS: dict[int, _PeerKind] = {
         _kind(100, RecoveryProbe, "QN", since=3),
         _kind(101, RecoveryReport, "NBNNNQN", since=3),
         _kind(110, Leave, "B", since=3),
+        _kind(111, Referral, "", _MemberAddressTail(), since=5),
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _PeerKind] = {kind.build: kind for kind in _KINDS.values()}

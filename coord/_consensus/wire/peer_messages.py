@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import NamedTuple
 
 from coord._consensus.raft.bootstrap import BootstrapRecord
 from coord._consensus.raft.membership import MemberChange
@@ -61,6 +62,21 @@ class Introduction:
     #: The sender has no disk storage, so the state of any earlier process with its name is lost.
     volatile: bool
     address: str
+
+
+class MemberAddress(NamedTuple):
+    name: str
+    address: str
+
+
+@dataclass(slots=True)
+class Referral:
+    """Reports the address that the sender uses for a third member, in response to the `Introduction` of a member that
+    has moved. See `coord._member.referrals`. Requires protocol version 5."""
+
+    #: Always 0, because the message does not belong to a term.
+    term: int
+    member: MemberAddress
 
 
 @dataclass(slots=True)
@@ -245,6 +261,7 @@ AnyMessage = (
     | SeedMessage
     | RecoveryMessage
     | Introduction
+    | Referral
     | Leave
     | MemberAlive
     | PaxosMessages

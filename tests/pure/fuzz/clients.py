@@ -38,7 +38,8 @@ from coord._consensus.wire.client_messages import (
     WatchUpdate,
 )
 from coord._consensus.wire.frame import Identity
-from coord._consensus.wire.peer_messages import AnyMessage, ChangeRequest, Introduction
+from coord._consensus.wire.peer_messages import AnyMessage, ChangeRequest, Introduction, MemberAddress, Referral
+from coord._consensus.wire.version import NEWEST
 from coord._member.clients.queries import _ARGUMENTS
 from coord._member.replica import Replica
 from coord.errors import IdentityError
@@ -249,6 +250,8 @@ class Harness:
         if isinstance(message, Introduction):
             address = self.chooser.value(_KNOWN)
             message = Introduction(0, frames.group_hash(_GROUP), self.chooser.byte() > 127, str(address))
+        elif isinstance(message, Referral):
+            message = Referral(0, MemberAddress(self.chooser.choice("abc"), str(self.chooser.value(_KNOWN))))
         elif isinstance(message, ChangeRequest):
             index = self.replica.core.history.latest_index
             fields = self.chooser.changed(["add", "c", index, "tcp://127.0.0.1:3", True, False], _KNOWN)
@@ -259,7 +262,7 @@ class Harness:
             message = Propose(term, 1, 0, [encode_entry(self.chooser.bytes(60))])
         sender = _MEMBER._replace(group_number=self.replica.identity.group_number)
         try:
-            frame = peer_codec.encode(sender, "a", message)
+            frame = peer_codec.encode(sender, "a", message, version=NEWEST)
         except (struct.error, OverflowError, TypeError, ValueError, AttributeError):
             return
         self.iterate((b"member", frame))

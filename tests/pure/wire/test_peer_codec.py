@@ -63,10 +63,12 @@ from coord._consensus.wire.peer_messages import (
     KeepaliveResponses,
     Keepalives,
     Leave,
+    MemberAddress,
     MemberAlive,
     PaxosMessages,
     RecoveryProbe,
     RecoveryReport,
+    Referral,
     Seek,
     SeekResponse,
 )
@@ -141,6 +143,7 @@ SAMPLES: dict[str, AnyMessage] = {
     "founding": BootstrapMessage(
         0, BootstrapRecord((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))
     ),
+    "referral": Referral(0, MemberAddress("c", "tcp://10.0.0.3:7400")),
 }
 
 
@@ -260,6 +263,7 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(Keepalives, term, st.lists(st.tuples(u64, number), max_size=4)),
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
+    st.builds(Referral, term, st.builds(MemberAddress, names, texts)),
     st.builds(Leave, term, st.integers(0, 255)),
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
     st.builds(Seek, term, u64, number, u64, number, texts),
@@ -373,7 +377,7 @@ def test_a_message_is_neither_sent_nor_accepted_before_its_version(monkeypatch: 
 #: What has a tail of its own.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
-    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage),
+    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral),
 )
 
 
@@ -384,6 +388,20 @@ def test_a_frame_adds_no_more_than_it_says(message: AnyMessage) -> None:
     overhead = len(encode(A._replace(name="n" * 253), "m" * 253, message, version=NEWEST)) - sum(map(len, blobs))
     if not isinstance(message, MAY_BE_LONGER):
         assert overhead <= peer_codec.FRAME_OVERHEAD_BYTES
+
+
+def test_a_referral_holds_the_longest_name_and_address() -> None:
+    referral = Referral(0, MemberAddress("n" * 253, "ipc:///with space/".ljust(peer_codec.TEXT_BYTES_MAX, "x")))
+    assert decode(sent(referral), B).message == referral
+    assert refused(summed_again(sent(referral) + b"x")) == "length"
+
+
+@pytest.mark.parametrize(
+    "tail", [b"", b"c", b" ipc://c", b"c~1 ipc://c", b"\xff ipc://c", b"c \xff", b"n" * 254 + b" x"]
+)
+def test_a_malformed_referral_is_rejected(tail: bytes) -> None:
+    header = sent(Referral(0, MemberAddress("c", ""))).removesuffix(b"c ")
+    assert refused(summed_again(header + tail)) == "field"
 
 
 def test_every_message_has_a_kind_and_a_sample() -> None:

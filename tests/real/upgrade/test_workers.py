@@ -22,7 +22,7 @@ from support.ports import free_addresses
 from support.waiting import until
 
 #: The newest protocol version of each release.
-RELEASES = {"c4cdd0d": 1, "ec146c5": 2}
+RELEASES = {"c4cdd0d": 1, "ec146c5": 2, "3cc4c0be": 4}
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
 #: Increments a counter for each line of input.
 WORKER = """
@@ -67,6 +67,9 @@ def replica_of(opened: Any) -> Any:
     return until(lambda: opened._backend._host.member, "this process runs the member")._caller.loop.engine
 
 
+@pytest.mark.parametrize(
+    "release", [pytest.param("c4cdd0d", marks=pytest.mark.slow), "ec146c5", "3cc4c0be"], indirect=True
+)
 def test_the_version_rises_only_after_the_last_old_worker(
     release: Path, directory: Path, start_old: Callable[..., subprocess.Popen[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -89,6 +92,8 @@ def test_the_version_rises_only_after_the_last_old_worker(
         write(client)  # which cannot run the member, and so does not count
         until(lambda: replica_of(new).core.membership.protocol == NEWEST, "the version rises")
         write(client)
+        if release.name == "3cc4c0be":
+            start_old(data, address)  # a late worker still works as a client
 
 
 def test_a_member_with_an_old_worker_follows_a_group_that_has_upgraded(directory: Path) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coord._consensus.wire import version
 from coord.options import Options
 from coord.testing.hardware import Hardware, StartArguments, address_of
 from coord.testing.simulation import Simulation
@@ -65,6 +66,20 @@ def test_moved_followers_survive_the_loss_of_their_only_common_contact(restart):
         group.settle()
     group.kill(leader, power=False)
     group.settle()
+
+
+@pytest.mark.parametrize("is_active", [False, True])
+def test_referrals_wait_for_their_protocol_version(is_active, monkeypatch):
+    if not is_active:
+        monkeypatch.setitem(version.features, "referrals", version.NEWEST + 1)
+    group = Machines("abc")
+    leader = group.settle()
+    first, second = "abc".replace(leader, "")
+    for name in first, second:
+        group.move(name)
+        group.settle()
+    [replica] = [process.replica for process in group.alive() if process.name == first.upper()]
+    assert (replica.peers()[second] == address_of(second.upper())) == is_active
 
 
 def test_all_but_one_member_move_together():

@@ -1,0 +1,43 @@
+"""A group of 0.3.0, taken from git, is upgraded member by member while a client of that release writes."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from coord._consensus.wire.version import NEWEST
+from upgrade.test_rolling import Mixed, advertises, cluster_versions, install, use, wait_for
+from upgrade.test_workers import write
+
+#: The newest protocol version of 0.3.0.
+PREVIOUS = 4
+#: Increments a counter under a lock for each line of input.
+CLIENT = """
+import sys, coord
+with coord.connect(sys.argv[1:], options=coord.Options(session_ttl=300.0, default_timeout=60.0)) as here:
+    for line in sys.stdin:
+        with here.lock("count"):
+            print(here.config.update("count", lambda count: count + 1, default=0), flush=True)
+"""
+
+
+@pytest.mark.parametrize("release", ["3cc4c0be"], indirect=True)
+def test_the_version_rises_only_after_the_last_member_is_upgraded(release: Path, tmp_path: Path) -> None:
+    group = Mixed(tmp_path)
+    for member in group.members.values():
+        use(member, release)
+    command = [sys.executable, "-c", CLIENT, *group.peers.values()]
+    with group, subprocess.Popen(command, stdin=-1, stdout=-1, text=True, cwd=release) as client:
+        wait_for("the old version is active", lambda: cluster_versions(group) == {PREVIOUS}, group)
+        for member in group.members.values():
+            write(client)
+            assert cluster_versions(group) == {PREVIOUS}
+            assert member.call("versions")["own"] == PREVIOUS
+            install(member, None)
+            wait_for("the upgrade is recorded", advertises(group, member.name, NEWEST), group)
+        wait_for("the version rises", lambda: cluster_versions(group) == {NEWEST}, group)
+        write(client)
+    assert client.returncode == 0

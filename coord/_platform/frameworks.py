@@ -14,6 +14,7 @@ import traceback
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
+from inspect import getattr_static
 from typing import Any, Literal, NamedTuple
 
 from coord._platform import forks, uwsgi
@@ -63,13 +64,10 @@ def master() -> Role | None:
 
 def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
-        if (current := getattr(sys.modules.get(name), "current_process", None)) is None:
-            continue
-        if _target_module(current()) in _POOLS:
+        if (process := _loaded(name)) is not None and _target_module(process.current_process()) in _POOLS:
             return Role("child", "it is a pool process")
     # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
-    process = sys.modules.get("multiprocessing.process")
-    if process is not None and hasattr(process, "parent_process") and process.parent_process() is None:
+    if (process := _loaded("multiprocessing.process")) is not None and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")
         if main == "__mp_main__" or _is_importing_main(process.current_process()):
             return Role("supervisor", "multiprocessing has only imported the main module in it")
@@ -77,6 +75,17 @@ def _task_child() -> Role | None:
     if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in _instances("rq.worker", "BaseWorker")):
         return Role("child", "it runs a single RQ job")
     return None
+
+
+def _loaded(name: str) -> Any:
+    """Return a module if it has been imported completely. Another thread may be in the middle of its code."""
+    return None if is_importing(module := sys.modules.get(name)) else module
+
+
+def is_importing(module: object) -> bool:
+    """Return whether the module's code is still running. importlib has no public API for this."""
+    # Ordinary attribute access would load a lazy module.
+    return getattr(getattr_static(module, "__spec__", None), "_initializing", False)
 
 
 def _target_module(process: object) -> str:
@@ -107,7 +116,7 @@ def flask_command() -> str:
 
     click reports this only on the main thread, so other threads get the result of the latest call there.
     """
-    click = sys.modules.get("click") if os.environ.get("FLASK_RUN_FROM_CLI") == "true" else None
+    click = _loaded("click") if os.environ.get("FLASK_RUN_FROM_CLI") == "true" else None
     if click is not None and (context := click.get_current_context(silent=True)) is not None:
         reloads = context.params.get("reload")
         reloads = sys.modules["flask.helpers"].get_debug_flag() if reloads is None else reloads

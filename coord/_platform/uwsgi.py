@@ -25,6 +25,13 @@ def is_worker() -> bool:
     return (api := _api()) is not None and bool(api.worker_id())
 
 
+def is_loading() -> bool:
+    """Return whether this worker is still loading the application. uWSGI runs a `--wsgi-file` without importing it."""
+    if not is_worker() or not (api := _api()).masterpid():  # only a master keeps the list of workers
+        return False
+    return not api.workers()[api.worker_id() - 1]["apps"]
+
+
 def is_master() -> bool:
     """Return whether this is the uWSGI process that loads the application and then forks the workers."""
     if (api := _api()) is None or api.worker_id() or api.mule_id() or getattr(api, "i_am_the_spooler", bool)():

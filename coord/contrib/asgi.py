@@ -15,9 +15,12 @@ from typing import Any
 import coord.aio
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
+from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS
 from coord.aio.bridge import bridge_of
 from coord.contrib._plugin import Handle, restartable, serve_in_background
+
+_log = Log("coord.host")
 
 Application = Callable[[Any, Any, Any], Awaitable[None]]
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
@@ -84,10 +87,14 @@ def with_lifespan(application: Application, coordinator: Handle) -> Application:
     `coordinator` must come from `from_env` or `open`. If it cannot start, the server's startup fails. `application`
     receives no lifespan events, so use `lifespan` instead if it has its own.
     """
-    here = _async(coordinator)
+    here, is_first = _async(coordinator), True
 
     async def wrapped(scope: Any, receive: Any, send: Any) -> None:
+        nonlocal is_first
+        was_first, is_first = is_first, False
         if scope["type"] != "lifespan":
+            if was_first:
+                _without_lifespan(here)
             await application(scope, receive, send)
             return
         for step in here.start, here.stop:
@@ -101,3 +108,15 @@ def with_lifespan(application: Application, coordinator: Handle) -> Application:
             await send({"type": f"{event}.complete"})
 
     return wrapped
+
+
+def _without_lifespan(here: coord.aio.Coordinator) -> None:
+    """Report a request that precedes the startup. It starts no work, because it may come from a test client."""
+    bridge_of(here).callbacks.bind()
+    caller = caller_of(here.sync)
+    if caller.serving.wanted is None and (caller.serving.awaits_request or caller.loop is None):
+        _log.warning(
+            "%s has not started its background work, because the server has sent no lifespan events. Daphne never "
+            "sends them, and a router may drop them. Use a server that does, such as uvicorn, or set COORD_SERVE=1.",
+            caller.name,
+        )

@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from functools import partial
-from inspect import getattr_static
 
 from coord._features.calls import unused
 from coord._features.calls.caller import Caller, caller_of
@@ -36,7 +35,7 @@ def serve(here: Handle) -> None:
     if role is not None and role.kind == "master":
         os.register_at_fork(after_in_child=partial(_after_fork, caller, os.getpid()))
     elif role is None and frameworks.flask_command() in ("", "run") and not unused.is_testing:
-        importing = [module for module in list(sys.modules.values()) if _is_importing(module)]
+        importing = [module for module in list(sys.modules.values()) if frameworks.is_importing(module)]
         threading.Thread(target=_serve_once_loaded, args=(caller, importing), name="coord-plugin", daemon=True).start()
 
 
@@ -51,12 +50,8 @@ def _after_fork(caller: Caller, master: int) -> None:
 
 def _serve_once_loaded(caller: Caller, importing: list[object]) -> None:
     worker = frameworks.gunicorn_worker()  # it may call an application factory after the import
-    while any(map(_is_importing, importing)) or (worker is not None and not worker.booted):
+    while (
+        any(map(frameworks.is_importing, importing)) or uwsgi.is_loading() or (worker is not None and not worker.booted)
+    ):
         time.sleep(_POLL_SECONDS)
     serve_in_background(caller)
-
-
-def _is_importing(module: object) -> bool:
-    """Return whether the module's code is still running. importlib has no public API for this."""
-    # Ordinary attribute access would load a lazy module.
-    return getattr(getattr_static(module, "__spec__", None), "_initializing", False)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import importlib.machinery
 import sys
 import time
+import types
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -165,3 +167,13 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
         here.stop(timeout=1)
         assert time.monotonic() - began >= 1
     assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text
+
+
+def test_a_module_that_another_thread_is_importing_is_not_inspected(monkeypatch):
+    partial = types.ModuleType("multiprocessing.process")
+    partial.__spec__ = importlib.machinery.ModuleSpec(partial.__name__, None)
+    partial.__spec__._initializing = True
+    partial.current_process = partial.parent_process = lambda: partial._current_process  # not assigned yet
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, partial.__name__, partial)
+        assert frameworks.role() is None

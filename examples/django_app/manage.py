@@ -1,9 +1,9 @@
 """A Django project that deletes expired sessions on a schedule, once across all of gunicorn's workers.
 
 pip install django gunicorn
-python manage.py migrate
 gunicorn wsgi --workers 4    # with or without --preload
 curl http://127.0.0.1:8000/
+python manage.py coord job ls
 python manage.py test
 """
 

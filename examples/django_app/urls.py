@@ -1,8 +1,9 @@
 """One view, which returns the result of the last run, whichever worker ran it."""
 
-from coordination import here
 from django.http import JsonResponse
 from django.urls import path
+
+from coord.contrib.django import here
 
 
 def last_run(request):

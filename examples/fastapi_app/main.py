@@ -13,17 +13,20 @@ from pathlib import Path
 from fastapi import FastAPI
 
 import coord.aio
+import coord.contrib.asgi
 
-here = coord.aio.open(data_dir=Path(__file__).parent / "data")  # starts nothing yet
+# Starts nothing yet. COORD_* variables select another deployment.
+here = coord.aio.from_env(data_dir=Path(__file__).parent / "data")
 
 
 @asynccontextmanager
 async def lifespan(app):
-    async with here:  # schedules run on this event loop until the block ends
-        yield
+    async with here.lock("migrate"):  # one worker at a time, so the others find nothing left to do
+        await migrate()
+    yield  # jobs start here, and finish before any code below runs
 
 
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(lifespan=coord.contrib.asgi.lifespan(here, lifespan))
 
 
 @here.schedule("rates/refresh", 5)  # every 5 seconds; or "0 2 * * *", tz="Europe/Berlin"
@@ -35,6 +38,13 @@ async def refresh_rate(due):
 @app.get("/")
 async def rate():
     return await here.config.get("rates/EUR", {})  # every worker has the result
+
+
+async def migrate():
+    """Replace this with your database's migrations."""
+    if await here.config.get("schema", 0, linearizable=True) < 1:
+        print(f"worker {os.getpid()} migrated the schema", flush=True)
+        await here.config.put("schema", 1)
 
 
 async def fetch_rate():

@@ -19,8 +19,12 @@ from support.checkout import ROOT
 PARTICIPANTS = "coord/_features/transactions/participants"
 #: The private names in each file, each with the one function or class that may use it.
 LISTED = {
-    "coord/contrib/wsgi.py": {"_initializing": "_is_importing"},
-    "coord/_platform/frameworks.py": {"_target": "_target_module", "_inheriting": "_is_importing_main"},
+    "coord/contrib/django/_connections.py": {"_connection_pools": "forget_pools"},
+    "coord/_platform/frameworks.py": {
+        "_target": "_target_module",
+        "_inheriting": "_is_importing_main",
+        "_initializing": "is_importing",
+    },
     f"{PARTICIPANTS}/asyncpg_driver.py": {"_con": "_without_proxy"},
     f"{PARTICIPANTS}/django.py": {"_from_testcase": "_is_from_test_case"},
     f"{PARTICIPANTS}/sqlalchemy.py": {

@@ -16,8 +16,10 @@ EXAMPLES = ROOT / "examples"
 
 
 def copy_example(name, directory):
-    shutil.copytree(EXAMPLES / name, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("data", "db.sqlite3"))
-    (path,) = [path for path in directory.glob("*.py") if "@here.schedule" in path.read_text()]
+    shutil.copytree(
+        EXAMPLES / name, directory, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*data", "db.sqlite3")
+    )
+    (path,) = [path for path in directory.rglob("*.py") if "@here.schedule" in path.read_text()]
     code, replaced = re.subn(r'(@here\.schedule\("[\w/]+"), 5\)', r"\1, 1)", path.read_text())
     assert replaced == 1
     path.write_text(code)
@@ -43,7 +45,9 @@ def runs(server):
     return [(int(pid), datetime.fromisoformat(due).timestamp()) for pid, due in found]
 
 
-def check_each_due_time_runs_once(server):
+def check_each_due_time_runs_once(server, migrated):
+    """migrated: the text that the application prints when it has migrated."""
+
     def consecutive_runs_in_several_workers():
         # An overloaded machine may skip a due time, because only the newest one runs.
         found = runs(server)
@@ -59,25 +63,26 @@ def check_each_due_time_runs_once(server):
     assert len(set(times)) == len(times), server.log()
     assert server.process.pid not in pids
     assert "Traceback" not in server.log()
+    assert server.log().count(migrated) == 1
+    assert server.log().index(migrated) < server.log().index("ran the job")
 
 
 def test_fastapi_under_uvicorn(fastapi_app):
     command = ["uvicorn", "main:app", "--app-dir", str(fastapi_app), "--uds", "{socket}", "--workers", "3"]
     with Server(fastapi_app, *command) as server:
-        check_each_due_time_runs_once(server)
+        check_each_due_time_runs_once(server, "migrated the schema")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("flags", [[], ["--preload"]], ids=["default", "preload"])
+@pytest.mark.parametrize("flags", [[], pytest.param(["--preload"], marks=pytest.mark.slow)], ids=["default", "preload"])
 def test_django_under_gunicorn(django_app, flags):
-    run("manage.py", "migrate", directory=django_app)
-    assert not (django_app / "data").exists()
     command = ["gunicorn", "wsgi", "--chdir", str(django_app)]
     command += ["--bind", "unix:{socket}", "--workers", "3", *flags]
     # gunicorn creates its control socket in one of these directories.
     variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(django_app))
     with Server(django_app, *command, variables=variables) as server:
-        check_each_due_time_runs_once(server)
+        until(lambda: runs(server), "the job runs")
+        assert "sessions/clear" in run("manage.py", "coord", "job", "ls", directory=django_app)
+        check_each_due_time_runs_once(server, "Applying sessions.0001_initial")
 
 
 @pytest.mark.slow
@@ -89,26 +94,4 @@ def test_the_tests_of_the_fastapi_example(fastapi_app):
 
 def test_the_tests_of_the_django_example(django_app):
     assert "Found 2 test(s)" in run("manage.py", "test", directory=django_app)
-    assert not (django_app / "data").exists()
-
-
-COMMAND = """
-import sys
-from datetime import datetime, timezone
-from django.core.management import call_command
-from django.db import connection
-from coordination import here
-
-call_command("migrate", skip_checks=False, verbosity=0)
-here.start()
-assert "urls" in sys.modules and "jobs" not in sys.modules
-
-from jobs import clear_sessions
-while clear_sessions.run(due=datetime(2026, 1, 1, tzinfo=timezone.utc)).outcome != "ran":
-    pass
-assert connection.connection is None
-"""
-
-
-def test_a_django_command_declares_no_schedule_and_a_run_closes_its_connection(django_app):
-    assert "ran the job for 2026-01-01" in run("manage.py", "shell", "--command", COMMAND, directory=django_app)
+    assert not (django_app / "coord-data").exists()

@@ -2,17 +2,17 @@
 
 from datetime import datetime, timedelta, timezone
 
-from coordination import here
 from django.contrib.sessions.models import Session
-from django.test import TransactionTestCase
+from django.test import TestCase
 
 import coord.testing
-from jobs import clear_sessions
+from cleanup.jobs import clear_sessions
+from coord.contrib.django import here
 
 DUE = datetime(2026, 1, 1, tzinfo=timezone.utc)
 
 
-class ClearSessionsTest(TransactionTestCase):  # the job closes its connection, which would break TestCase's transaction
+class ClearSessionsTest(TestCase):
     def run(self, result=None):
         with coord.testing.in_memory(here):
             return super().run(result)

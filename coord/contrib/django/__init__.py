@@ -1,0 +1,81 @@
+"""The plugin for Django. Add "coord.contrib.django" to INSTALLED_APPS, and import one function from here:
+
+    from coord.contrib.django import get_wsgi_application  # in wsgi.py; or get_asgi_application, in asgi.py
+
+Only servers load those two files, so commands, shells and tests run no background work.
+
+`here` is the project's coordinator: `coord.from_env(**settings.COORD)`. The setting is optional, and its `data_dir`
+defaults to "coord-data" in BASE_DIR. `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server.
+Declare background work in the `jobs` module of an installed app. Its database connections are closed when it ends.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from django.apps import apps as installed_apps  # the name `apps` belongs to the submodule
+from django.core import asgi as django_asgi
+from django.core import wsgi as django_wsgi
+
+import coord
+import coord.aio
+from coord._platform import frameworks
+from coord.contrib import asgi, wsgi
+from coord.contrib.django._connections import close_pools, closing_connections, forget_pools
+from coord.contrib.django._settings import from_settings
+from coord.errors import ConfigurationError
+
+__all__ = ["async_here", "get_asgi_application", "get_wsgi_application", "here"]
+
+if TYPE_CHECKING:
+    here: coord.Client
+    async_here: coord.aio.Coordinator
+
+_handles: dict[None, coord.aio.Coordinator] = {}
+
+
+def __getattr__(name: str) -> Any:
+    # Django imports this module while it loads the apps, and celery.py may import it before the settings exist.
+    if name not in ("here", "async_here"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return _handle().sync if name == "here" else _handle()
+
+
+def _handle() -> coord.aio.Coordinator:
+    if not _handles:
+        sync = from_settings()
+        sync.wrap_work(closing_connections)
+        os.register_at_fork(after_in_child=forget_pools)
+        _handles.setdefault(None, coord.aio.Coordinator(sync))  # atomic, and an unused handle has started nothing
+    return _handles[None]
+
+
+def get_wsgi_application() -> Any:
+    """Return Django's WSGI application, and run the background work in the server's workers. Does not block.
+
+    The work starts after the rest of wsgi.py, such as a migration. Raises ConfigurationError if the app is not
+    installed.
+    """
+    application = django_wsgi.get_wsgi_application()
+    wsgi.serve(_prepare().sync)
+    return application
+
+
+def get_asgi_application() -> asgi.Application:
+    """Return Django's ASGI application, with a lifespan that runs the background work.
+
+    Raises ConfigurationError if the app is not installed.
+    """
+    application = django_asgi.get_asgi_application()
+    return asgi.with_lifespan(application, _prepare())
+
+
+def _prepare() -> coord.aio.Coordinator:
+    if not installed_apps.is_installed(__name__):
+        raise ConfigurationError(f"The project's jobs have not been imported. Add {__name__!r} to INSTALLED_APPS.")
+    if frameworks.master() is not None:
+        close_pools()  # uWSGI may fork without Python's hooks
+        master = os.getpid()
+        os.register_at_fork(before=lambda: close_pools() if os.getpid() == master else None)
+    return _handle()

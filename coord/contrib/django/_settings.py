@@ -1,0 +1,28 @@
+"""Creates the coordinator that Django's settings describe."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from inspect import signature
+
+from django.conf import settings
+
+import coord
+from coord.errors import ConfigurationError
+
+
+def from_settings() -> coord.Client:
+    """Return `coord.from_env(**settings.COORD)`, with the default data directory."""
+    given, known = getattr(settings, "COORD", {}), signature(coord.from_env).parameters
+    if not isinstance(given, Mapping):
+        raise ConfigurationError(f"settings.COORD is a {type(given).__name__}. Use a dict of arguments for from_env.")
+    if unknown := [name for name in given if name not in known]:
+        raise ConfigurationError(f"settings.COORD has the unknown key {unknown[0]!r}. Use {', '.join(known)}.")
+    arguments = dict(given)
+    if (base := getattr(settings, "BASE_DIR", None)) is not None:
+        arguments.setdefault("data_dir", os.path.join(base, "coord-data"))
+    try:
+        return coord.from_env(**arguments)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{error} In Django, the arguments are the keys of settings.COORD.") from error

@@ -1,0 +1,1 @@
+"""The package in which Django finds the commands of an app."""

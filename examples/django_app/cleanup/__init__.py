@@ -1,0 +1,1 @@
+"""An app that deletes expired sessions."""

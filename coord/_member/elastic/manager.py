@@ -82,8 +82,10 @@ class ElasticManager:
         for name in self._removed - membership.members.keys() - core.membership.members.keys():
             core.forget_member(name)
             self._replica.status.last_contact.pop(name, None)
-            self._departures.forget(name)
         self._names, self._removed = set(membership.members), self._names - membership.members.keys()
+        # If a host rejoins under its name, the new record matches any incarnation until the host has responded.
+        for name in self._removed:
+            self._departures.forget(name)
 
     def spares(self) -> list[str]:
         """Return the names of the hosts that this member has recently rejected because the group is full."""

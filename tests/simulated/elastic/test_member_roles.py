@@ -216,6 +216,19 @@ def test_a_voter_returns_under_its_name_at_another_address_without_data():
     assert membership(sim).members[old.member].address == new.address
 
 
+def test_a_member_that_rejoins_right_after_leaving_is_not_removed_again():
+    sim = settled(3)
+    old, counters = followers(sim)[0], sim.leader().replica.counters
+    stop(sim, [old])
+    new = sim.create_pod()
+    sim.members[new.name], sim.disks[new.name] = old.member, SimDisk()
+    sim.starts[new.name] = StartArguments({old.member: new.address}, seeds=new.seeds)
+    sim.start_pod(new)
+    sim.wait_until_settled()
+    assert old.member in membership(sim).voters
+    assert counters.removals == 1
+
+
 def test_removed_members_are_forgotten():
     sim = settled(3)
     leader = sim.leader()

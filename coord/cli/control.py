@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from coord._backends.control.client import ControlClient, control_address
@@ -125,6 +126,17 @@ def endpoints_of(args: argparse.Namespace) -> str | None:
 
         return None if is_locked(expand_path(path)) else endpoints
     return endpoints
+
+
+def select_seeds_on_spare(args: argparse.Namespace) -> None:
+    """Make a command without flags connect to COORD_SEEDS if this host is a spare, which has no data."""
+    seeds = variables.text("seeds")
+    if not seeds or not hasattr(args, "endpoints") or args.data_dir or args.control or endpoints_of(args):
+        return
+    # The command itself reports an unreachable member, or reads its data directory.
+    with suppress(CommandError), client_of(args) as client:
+        if client.call("status").get("spare"):
+            args.endpoints = seeds
 
 
 def client_settings(args: argparse.Namespace) -> Settings:

@@ -149,7 +149,13 @@ def test_a_spare_works_as_a_client_and_joins_when_there_is_room(hosts: Hosts) ->
     assert runner.status().role == "client"
     for command in ("members", "leader", "history", "get key", "put key on", "ls", "lock ls", "session ls"):
         assert "--endpoints" in error_line(2, *command.split(), "-d", str(hosts.directory / "s")), command
-    status = run("status", "-d", str(hosts.directory / "s")).stdout
+    seeds = ",".join(hosts.arguments("s")["seeds"])
+    variables = {"COORD_DATA_DIR": str(hosts.directory / "s"), "COORD_SEEDS": seeds, "COORD_VOTERS": "3"}
+    for command in ("put key on", "get key", "members", "job ls"):
+        done = run(*command.split(), **variables)
+        assert done.returncode == 0, done.stderr
+    assert a.config.get("key", linearizable=True) == "on"
+    status = run("status", **variables).stdout
     assert "is a spare" in status and "quorum" not in status
     hold = spare.lock("l").acquire(timeout=60)
     with coord.connect(hosts.arguments("s")["bind"], options=OPTIONS, registry=None, timeout=60) as outsider:

@@ -1,4 +1,4 @@
-"""A web application with shared settings, a lock and a scheduled job."""
+"""A web application with shared settings, a lock and a scheduled job. Run it with `gunicorn app:app`."""
 
 import logging
 
@@ -6,9 +6,11 @@ from coordination import here
 from flask import Flask, request
 
 import coord
+from coord.contrib.flask import Coord
 
 log = logging.getLogger("orders")
 app = Flask(__name__)
+Coord(here, app)  # runs the schedule in the server's workers
 
 
 @app.get("/")

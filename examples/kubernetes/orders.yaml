@@ -29,7 +29,7 @@ spec:
   template:
     metadata: {labels: {app: orders, coord-group: orders}}
     spec:
-      terminationGracePeriodSeconds: 70  # preStop, then 30 s for gunicorn's workers, then 20 s to leave the group
+      terminationGracePeriodSeconds: 70  # preStop, then gunicorn's graceful timeout
       securityContext: {runAsUser: 1000, fsGroup: 1000}
       topologySpreadConstraints:  # a lost node should take only one voter
         - maxSkew: 1
@@ -40,9 +40,16 @@ spec:
       containers:
         - name: app
           image: example.com/orders:1
-          command: [gunicorn, --preload, --workers=2, --threads=8, --bind=0.0.0.0:8000, "app:app"]
+          # After its last request, a worker needs up to 25 s to finish its jobs and leave the group.
+          command: [gunicorn, --preload, --workers=2, --threads=8, --graceful-timeout=50, --bind=0.0.0.0:8000, "app:app"]
           env:
-            - {name: STATE_DIRECTORY, value: /state/coord}
+            - {name: COORD_GROUP, value: orders}
+            - {name: COORD_DATA_DIR, value: /state/coord}
+            - {name: COORD_SEEDS, value: "dns+tcp://orders-coord:7400"}  # the headless Service
+            - {name: COORD_VOTERS, value: "3"}
+            - {name: COORD_EXPECT, value: "1"}  # a rollout starts one pod at a time, so the first must bootstrap the group
+            - {name: COORD_ON_MAJORITY_LOST, value: recover}  # prefer losing the latest writes to waiting for an operator
+            - {name: COORD_METRICS, value: "0.0.0.0:9464"}
             - {name: COORD_SECRET, valueFrom: {secretKeyRef: {name: orders, key: coord}}}
           ports: [{containerPort: 8000}, {containerPort: 7400}, {containerPort: 9464}]
           resources: {requests: {cpu: 100m, memory: 200Mi}}

@@ -9,14 +9,12 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
 from frameworks.server import Server, environment
 from support.pages import blocks, read, run_shell
 from support.ports import free_addresses
-from support.waiting import MAX_WAIT
 
 PAGE = read("deploy")
 MODULE, APP, _ = blocks(PAGE)
@@ -77,11 +75,3 @@ class Machines:
 
     def metrics_address(self, number: int) -> str:
         return f"127.0.0.{number}:{self._ports['9464']}"
-
-    def answers(self, number: int, path: str) -> bool:
-        """What a probe finds."""
-        try:
-            with urllib.request.urlopen(f"http://{self.metrics_address(number)}{path}", timeout=MAX_WAIT):
-                return True
-        except OSError:
-            return False

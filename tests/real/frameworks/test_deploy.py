@@ -1,4 +1,4 @@
-"""docs/operations/deploy.md: the systemd unit and the Kubernetes manifests, each run as three machines."""
+"""docs/operations/deploy.md: the systemd unit, run as three machines. The tests in `k8s` cover the StatefulSet."""
 
 from __future__ import annotations
 
@@ -13,16 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.machines import MODULE, PAGE, SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
+from frameworks.machines import SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
 from frameworks.server import Server
-from support.pages import blocks, run_shell
-from support.waiting import MAX_WAIT, until
+from support.pages import run_shell
+from support.waiting import MAX_WAIT
 
-yaml = pytest.importorskip("yaml")
 pytest.importorskip("gunicorn")
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
-
-SERVICE, PODS, BUDGET = yaml.safe_load_all(blocks(PAGE, "yaml")[0])
 
 
 @pytest.fixture
@@ -65,36 +62,3 @@ def test_systemd_accepts_the_unit(directory: Path) -> None:
     (directory / "orders.service").write_text(unit)
     done = subprocess.run(["systemd-analyze", "verify", directory / "orders.service"], capture_output=True, text=True)
     assert [line for line in done.stderr.splitlines() if "orders.service" in line] == []
-
-
-def test_the_manifests_are_consistent() -> None:
-    pod = PODS["spec"]["template"]["spec"]
-    (container,) = pod["containers"]
-    name, variables = PODS["metadata"]["name"], {each["name"]: each for each in container["env"]}
-    assert variables.keys() == set(re.findall(r'os\.environ\["(\w+)"\]', MODULE))
-    assert variables["MEMBERS"]["value"] == f"{name}-{{0..2}}.{SERVICE['metadata']['name']}:7400"
-    assert variables["MEMBER"]["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name"
-    assert variables["STATE_DIRECTORY"]["value"].startswith(container["volumeMounts"][0]["mountPath"] + "/")
-    labels = PODS["spec"]["template"]["metadata"]["labels"]
-    assert labels == SERVICE["spec"]["selector"] == BUDGET["spec"]["selector"]["matchLabels"]
-
-
-@pytest.mark.slow
-def test_three_pods(machines: Machines) -> None:
-    name, (container,) = PODS["metadata"]["name"], PODS["spec"]["template"]["spec"]["containers"]
-    # There is no name server for pods here.
-    found = f"{name}-{{0..2}}=tcp://127.0.0.{{1..3}}:7400"
-
-    def start(number: int) -> Server:
-        return machines.start(number, container["command"], {"MEMBER": f"{name}-{number - 1}", "MEMBERS": found})
-
-    def probe(number: int) -> dict[str, bool]:
-        return {kind: machines.answers(number, container[kind]["httpGet"]["path"]) for kind in probes}
-
-    probes = ("livenessProbe", "startupProbe")
-    servers = [start(1)]
-    until(lambda: probe(1) == {"livenessProbe": True, "startupProbe": False}, "it is alive, and waits for the others")
-    assert PODS["spec"]["podManagementPolicy"] == "Parallel"
-    servers += [start(2), start(3)]
-    until(lambda: all(all(probe(number).values()) for number in (1, 2, 3)), "all are ready")
-    check_group(servers)

@@ -13,7 +13,6 @@ from elastic.pod_history import Hold, Write
 from k8s.cluster import Cluster, has_condition, wait
 
 WEB_PORT, _METRICS_PORT = 8000, 9464
-_DATA_DIR = "--data-dir /state/coord"
 
 
 class Pod(NamedTuple):
@@ -96,8 +95,14 @@ class Application:
         runs = len(self.due_times())
         wait(lambda: len(self.due_times()) > runs, "a run of the schedule")
 
+    def check_command(self) -> None:
+        """Check that `coord job ls` needs no flags in any pod."""
+        for pod in self.serving():
+            listed = self.kubectl(f"exec {pod.name} -- coord job ls")
+            assert re.search(r"^report ", listed, re.MULTILINE), f"{pod.name} does not list the job: {listed}"
+
     def stored_keys(self) -> list[str]:
-        return self.kubectl(f"exec {self.leader().name} -- coord ls settings/ {_DATA_DIR}").split()
+        return self.kubectl(f"exec {self.leader().name} -- coord ls settings/").split()
 
     def logs(self) -> dict[str, str]:
         """Return the log of each container that has ever run."""

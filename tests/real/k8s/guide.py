@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import yaml
 
 from support.checkout import ROOT
@@ -14,6 +16,13 @@ POD = DEPLOYMENT["spec"]["template"]["spec"]
 IMAGE = CONTAINER["image"]
 #: The commands that create the key and apply `orders.yaml`.
 DEPLOY_COMMANDS = blocks(read("kubernetes"), "sh")[0]
-STATEFULSET_MODULE, STATEFULSET_MANIFEST = blocks(read("deploy"))[0], blocks(read("deploy"), "yaml")[0]
+STATEFULSET_MANIFEST = blocks(read("deploy"), "yaml")[0]
+STATEFUL_SERVICE, STATEFULSET, STATEFUL_BUDGET = yaml.safe_load_all(STATEFULSET_MANIFEST)
+(STATEFUL_CONTAINER,) = STATEFULSET["spec"]["template"]["spec"]["containers"]
 #: The period of the application's schedule, in seconds.
 REPORT_SECONDS = 5
+
+
+def variables_of(container: dict[str, Any]) -> dict[str, Any]:
+    """Return a container's variables. The value is None if Kubernetes supplies it."""
+    return {each["name"]: each.get("value") for each in container["env"]}

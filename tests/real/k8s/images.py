@@ -15,29 +15,24 @@ import tarfile
 from pathlib import Path
 
 from k8s import programs
-from k8s.guide import EXAMPLE, IMAGE, STATEFULSET_MODULE
+from k8s.guide import EXAMPLE, IMAGE
 from support.checkout import ROOT
 
 PAUSE_IMAGE = "example.com/pause:1"
-#: The example's image, with the `coordination.py` of the deployment guide.
-STATEFULSET_IMAGE = f"{IMAGE}-statefulset"
 #: Python and its wheels expect the system to provide these libraries.
 _LIBRARIES = r"lib(c|m|dl|rt|util|pthread|resolv|gcc_s|stdc\+\+)\.so\.\d+"
 
 
 def build(tools: Path, directory: Path) -> Path:
     """Build all images in `directory`, and return the path of an archive in the format of `docker save`."""
-    system, root, module, archive = (directory / name for name in ("system", "root", "module", "archive"))
+    system, root, archive = (directory / name for name in ("system", "root", "archive"))
     _add_system(system)
     config = _follow_dockerfile(tools, root)
-    (working_directory := module / config["WorkingDir"].lstrip("/")).mkdir(parents=True)
-    (working_directory / "coordination.py").write_text(STATEFULSET_MODULE)
     archive.mkdir()
-    layers = [_pack(each, archive) for each in (system, root, module)]
+    layers = [_pack(each, archive) for each in (system, root)]
     manifest = [
         _describe(archive, PAUSE_IMAGE, layers[:1], {"Entrypoint": ["/bin/sleep", "infinity"]}),
-        _describe(archive, IMAGE, layers[:2], config),
-        _describe(archive, STATEFULSET_IMAGE, layers, config),
+        _describe(archive, IMAGE, layers, config),
     ]
     (archive / "manifest.json").write_text(json.dumps(manifest))
     return directory / _pack(archive, directory)

@@ -13,7 +13,6 @@ from coord._platform.clock import clock
 from k8s import guide
 from k8s.application import Application
 from k8s.cluster import Cluster, wait
-from k8s.images import STATEFULSET_IMAGE
 from k8s.load import Load
 from support.pages import shell_variables
 
@@ -37,6 +36,7 @@ def first_rollout(cluster: Cluster) -> tuple[Application, dict[str, object]]:
     results = {"rolled out (s)": round(clock() - started)}
     application.settle()
     application.await_lock()
+    application.check_command()
     groups = {frozenset(application.voters(pod)) for pod in application.pods()}
     assert len(groups) == 1, f"the pods are in different groups: {groups}"
     return application, {**results, "first lock by (s)": round(clock() - started)}
@@ -54,9 +54,10 @@ def first_start_of_statefulset(cluster: Cluster) -> Application:
         cluster.kubectl("apply -f -", stdin=json.dumps(volume))
     key = (cluster.directory / "orders.key").read_text().split()[-1]
     application.kubectl(f"create secret generic orders --from-literal=coord={key}")
-    application.kubectl("apply -f -", stdin=guide.STATEFULSET_MANIFEST.replace(guide.IMAGE, STATEFULSET_IMAGE))
+    application.kubectl("apply -f -", stdin=guide.STATEFULSET_MANIFEST)
     application.settle()
     application.await_lock()
+    application.check_command()
     return application
 
 
@@ -132,6 +133,7 @@ def scaling(application: Application, load: Load) -> None:
     for replicas in (10, 1, 3):
         application.kubectl(f"scale deployment/orders --replicas={replicas}")
         application.settle(replicas)
+        application.check_command()  # three of ten pods are spares
         if replicas == 1 and len(application.cluster.nodes) > 1:
             drain(application, load, 1)
 

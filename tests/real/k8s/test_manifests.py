@@ -9,24 +9,42 @@ import pytest
 
 pytest.importorskip("yaml")
 
-import yaml
-
-from k8s import isolation
-from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, STATEFULSET_MANIFEST, WEB
+from coord._platform import shutdown
+from k8s import guide, isolation
+from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:
-    module = (EXAMPLE / "coordination.py").read_text()
     selector = DEPLOYMENT["spec"]["selector"]["matchLabels"]
     assert selector == WEB["spec"]["selector"] == BUDGET["spec"]["selector"]["matchLabels"]
     assert DEPLOYMENT["spec"]["template"]["metadata"]["labels"] == selector | HEADLESS["spec"]["selector"]
     assert HEADLESS["spec"]["clusterIP"] == "None" and HEADLESS["spec"]["publishNotReadyAddresses"]
     assert DEPLOYMENT["spec"]["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
-    variables = {each["name"]: each.get("value") for each in CONTAINER["env"]}
-    assert variables.keys() == set(re.findall(r'os\.environ\["(\w+)"\]', module))
+    variables, (port,) = variables_of(CONTAINER), HEADLESS["spec"]["ports"]
+    assert variables["COORD_SEEDS"] == f"dns+tcp://{HEADLESS['metadata']['name']}:{port['port']}"
+    for probe in ("startupProbe", "livenessProbe"):
+        assert variables["COORD_METRICS"] == f"0.0.0.0:{CONTAINER[probe]['httpGet']['port']}"
     (mount,), (volume,) = CONTAINER["volumeMounts"], POD["volumes"]
-    assert mount["name"] == volume["name"] and os.path.dirname(variables["STATE_DIRECTORY"]) == mount["mountPath"]
+    assert mount["name"] == volume["name"] and os.path.dirname(variables["COORD_DATA_DIR"]) == mount["mountPath"]
     assert f'schedule("report", {REPORT_SECONDS})' in (EXAMPLE / "app.py").read_text()
+
+
+def test_the_manifests_of_the_statefulset_are_consistent() -> None:
+    pods, service, container = guide.STATEFULSET, guide.STATEFUL_SERVICE, guide.STATEFUL_CONTAINER
+    variables = variables_of(container)
+    assert container["image"] == guide.IMAGE
+    assert variables["COORD_PEERS"] == f"{pods['metadata']['name']}-{{0..2}}.{service['metadata']['name']}:7400"
+    assert {"name": "COORD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}} in container["env"]
+    assert os.path.dirname(variables["COORD_DATA_DIR"]) == container["volumeMounts"][0]["mountPath"]
+    labels = pods["spec"]["template"]["metadata"]["labels"]
+    assert labels == service["spec"]["selector"] == guide.STATEFUL_BUDGET["spec"]["selector"]["matchLabels"]
+    assert pods["spec"]["podManagementPolicy"] == "Parallel"
+
+
+def test_nothing_kills_a_worker_before_it_has_left_the_group() -> None:
+    (graceful,) = map(int, re.findall(r"--graceful-timeout=(\d+)", " ".join(CONTAINER["command"])))
+    assert graceful > max(shutdown.FINISH_SECONDS + shutdown.STOP_SECONDS, shutdown.LEAVE_SECONDS)
+    assert POD["terminationGracePeriodSeconds"] > CONTAINER["lifecycle"]["preStop"]["sleep"]["seconds"] + graceful
 
 
 def test_dns_does_not_list_the_pods_of_a_release_without_coord() -> None:
@@ -34,8 +52,7 @@ def test_dns_does_not_list_the_pods_of_a_release_without_coord() -> None:
 
 
 def test_only_the_startup_probe_depends_on_the_group() -> None:
-    (stateful,) = list(yaml.safe_load_all(STATEFULSET_MANIFEST))[1]["spec"]["template"]["spec"]["containers"]
-    for container in (CONTAINER, stateful):
+    for container in (CONTAINER, guide.STATEFUL_CONTAINER):
         assert [name for name, value in container.items() if "/readyz" in str(value)] == ["startupProbe"]
         assert container["resources"]["requests"]["cpu"]
 

@@ -132,6 +132,7 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
 
 def test_the_container_settings_match_the_kubernetes_guide() -> None:
     """That guide's files are tested on a real cluster."""
-    example = ROOT / "examples" / "kubernetes"
-    argument = re.compile(r"^    (?!data_dir|on_fork)(\w+=\S+),", re.MULTILINE)
-    assert argument.findall(CONTAINER) == argument.findall((example / "coordination.py").read_text()) != []
+    manifest = (ROOT / "examples" / "kubernetes" / "orders.yaml").read_text()
+    variables = re.findall(r'name: COORD_(?!DATA_DIR)(\w+), value: "?([^"}]+)', manifest)
+    arguments = re.findall(r'^    (?!data_dir|on_fork|keys)(\w+)="?([^",]+)', CONTAINER, re.MULTILINE)
+    assert dict(arguments) == {name.lower(): value for name, value in variables} != {}

@@ -182,7 +182,7 @@ class ClientBackend:
             loop.periodic_tasks += source.catch_up, reader.load_job_records
             retries = loop.periodic_tasks if self._shares_port else None
             self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries)
-            self._caller.keep_running()  # only `stop` takes it out of the registry
+            loop.keep_alive = self._caller  # only `stop` takes it out of the registry
 
     def _stop_metrics(self) -> None:
         unexpose, self._unexpose = self._unexpose, None

@@ -390,6 +390,9 @@ class Election:
         self._candidate.leave_body(loop, term)
         self._candidate.give_up(RESIGNED, "")
 
+    def _ends_at_stop(self) -> bool:
+        return self._candidate.wanted and not self._survives_restart
+
     def _carry_over(self, forked: bool) -> None:
         """Resume campaigning after a fork or a restart.
 

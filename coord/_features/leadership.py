@@ -259,6 +259,9 @@ class Observation:
             weakref.finalize(self, _end_feed, loop, feed).atexit = False
         loop.post(feed.begin)
 
+    def _ends_at_stop(self) -> bool:
+        return not self._closed and self._error is None
+
     def _carry_over(self, forked: bool) -> None:
         caller = self._caller
         if caller is None or self._closed or self._error is not None:

@@ -71,7 +71,7 @@ class Session:
         check_sync(fn, "session.on_change")
 
         def watch(loop: Loop) -> None:
-            self._caller.keep_running()
+            loop.keep_alive = self._caller
             self._watch(lambda lease, state: loop.dispatcher.run(lambda: _call(fn, state)))
 
         self._caller.at_each_start(watch)

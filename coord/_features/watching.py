@@ -152,6 +152,9 @@ class _WatchSource:
             return False
         return self._caller.running_loop().wait_for(waits, predicate, None if seconds is None else left)
 
+    def _ends_at_stop(self) -> bool:
+        return (watch := self._find()) is not None and not watch.is_over
+
     def _carry_over(self, forked: bool) -> None:
         watch = self._find()
         if watch is None or watch.is_over:

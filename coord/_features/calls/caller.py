@@ -35,7 +35,8 @@ Feature = Literal["cluster", "registers", "transactions"]
 class Registration(Protocol):
     """A handle or callback that keeps per-run state. A run lasts from the coordinator's start until it stops.
 
-    A `coord.open` handle starts a new run in each forked child and after each restart.
+    A `coord.open` handle starts a new run in each forked child and after each restart. A registration that a fork keeps
+    but a restart does not also has the method `_ends_at_stop`, which returns whether that is currently the case.
     """
 
     def _carry_over(self, forked: bool) -> None:
@@ -166,7 +167,15 @@ class Caller:
         for registration in registrations:
             registration._carry_over(forked)
 
+    def loses_state_at_stop(self) -> bool:
+        """Return whether a restart would end something: a hold, a watch, a membership or an ephemeral key."""
+        if self._owns_state or (self.loop is not None and self.loop.engine.requests.held):
+            return True
+        return any(getattr(each, "_ends_at_stop", bool)() for each in self._registrations.all())
+
     def _reset(self) -> None:
+        #: `keep_running` has been called.
+        self._owns_state = False
         self.pid = os.getpid()
         self.loop: Loop | None = None
         #: Functions to call once there is a loop, each with its `activity` and `served`.
@@ -261,6 +270,7 @@ class Caller:
 
         Call this when the coordinator's session owns state that must persist.
         """
+        self._owns_state = True
         self.when_started(lambda loop: setattr(loop, "keep_alive", self))
 
     def started(self) -> None:

@@ -72,6 +72,10 @@ class Lifecycle:
         self._forget_threads()
         caller.starter, caller.start_pending = self, lazy
         forks.register(caller)
+        #: This coordinator has been reported as still running in uWSGI's master.
+        self._stays_in_master = False
+        if uwsgi.is_master():
+            os.register_at_fork(before=self._leave_uwsgi_master)
 
     def _forget_threads(self) -> None:
         #: The id of the thread that is starting the coordinator, or 0.
@@ -121,7 +125,24 @@ class Lifecycle:
         """Make each forked child behave as if this process had started the coordinator."""
         self.reopen()
         self._inherited = True
-        _log.info("%s starts in uWSGI's workers, because a thread in the master could hang them.", self._caller.name)
+        _log.info("%s starts in uWSGI's workers, because its threads are not safe in the master.", self._caller.name)
+
+    def _leave_uwsgi_master(self) -> None:
+        """Disconnect before the master forks a worker. At a reload, the master closes all file descriptors while its
+        threads are running, and ZeroMQ then aborts the process."""
+        caller = self._caller
+        if not uwsgi.is_master() or caller.loop is None or caller.start_pending or self._stopped:
+            return
+        if self._attaches and caller.serving.exemption() is not None and not caller.loses_state_at_stop():
+            self.stop(_STOP_SECONDS)
+            self._leave_to_workers()
+        elif not self._stays_in_master:
+            self._stays_in_master = True
+            _log.warning(
+                "%s keeps running in uWSGI's master, so a reload may crash the master. It has a watch, a lock or "
+                "other state from loading the application. Pass --lazy-apps to uWSGI.",
+                caller.name,
+            )
 
     def reopen(self) -> None:
         """Make the coordinator start at its next use, even if it has been stopped or is not lazy."""

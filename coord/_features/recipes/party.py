@@ -45,6 +45,9 @@ class _PartyMembership(Reconciler):
         self.claims[party], self._inherited = value, True
         self._caller.when_started(self._wake, f"party {party.name!r}")
 
+    def _ends_at_stop(self) -> bool:
+        return bool(self.claims)
+
     def _carry_over(self, forked: bool) -> None:
         claims, self.claims = self.claims, {}
         if forked:

@@ -1,12 +1,8 @@
-"""The entry point for uvicorn."""
+"""The entry point for uvicorn, and for gunicorn's uvicorn worker."""
 
-from coord.contrib.asgi import with_lifespan
-from serving.application import here, note
+from starlette.applications import Starlette
 
+from coord.contrib import asgi
+from serving.application import PLUGINS, here
 
-async def without_lifespan(scope, receive, send):
-    raise ValueError("this application handles nothing")
-
-
-app = with_lifespan(without_lifespan, here)
-note("worker")
+app = Starlette(lifespan=asgi.lifespan(here)) if PLUGINS else asgi.with_lifespan(Starlette(), here)

@@ -1,13 +1,7 @@
-"""Tells the test which processes are gunicorn's workers."""
+"""Hides gunicorn's objects from a heap scan, as `gc.freeze` does in applications that use it to share memory."""
 
 import gc
 
 
-def post_worker_init(worker):
-    from serving.application import note
-
-    note("worker")
-
-
 def pre_fork(server, worker):
-    gc.freeze()  # a common way to share memory, which hides gunicorn's objects from a heap scan
+    gc.freeze()

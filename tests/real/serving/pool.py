@@ -4,16 +4,17 @@ import multiprocessing
 import signal
 import sys
 
-from serving.application import here, note, task
+from serving.application import PLUGINS, here, task
 
-here.start()
+# A `coord.from_env` handle serves wherever `start` is called, so a spawned child must not reach the call.
+if __name__ == "__main__" or not PLUGINS:
+    here.start()
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *arguments: sys.exit())
-    note("worker")
     pool = multiprocessing.get_context(sys.argv[1]).Pool(2, maxtasksperchild=1)
-    for _ in range(4):
-        pool.apply_async(task)
+    for waits in (False, False, True, True):
+        pool.apply_async(task, [waits])
     pool.close()
     pool.join()
     here.wait()

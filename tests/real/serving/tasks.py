@@ -1,17 +1,17 @@
 """The entry point for Celery."""
 
+from celery import Celery
 from celery.signals import worker_ready
 
-from frameworks.broker import app_at
-from serving.application import DATA, here, note, task
+from serving.application import PLUGINS, here, task
+from serving.notes import DATA
 
-app = app_at(DATA.parent)
+app = Celery("jobs", broker=f"redis+socket://{DATA.with_name('redis')}")
 app.task(name="task")(task)
 
+if PLUGINS:
+    from coord.contrib.celery import serve
 
-@worker_ready.connect
-def start(**arguments):
-    here.start()
-    note("worker")
-    for _ in range(6):
-        app.send_task("task")
+    serve(app, here)
+else:
+    worker_ready.connect(lambda **arguments: here.start(), weak=False)

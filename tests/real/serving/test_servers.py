@@ -1,47 +1,95 @@
-"""One application under real servers: which processes serve, and whether their work finishes."""
+"""One application under real servers: which processes serve, and whether their work finishes.
+
+Each row runs under two rules: `coord.open` with `start`, and `coord.from_env` with the framework's plugin.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import shutil
 import signal
 import subprocess
-from contextlib import ExitStack
+import sys
+from collections import Counter
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from frameworks.server import Server, run
+from frameworks.server import Server, environment, run
 from support.ports import free_port
-from support.slow import slow_after
 from support.waiting import MAX_WAIT, until
+from transactions import databases
+from transactions.conftest import postgres_template  # noqa: F401
+
+BOTH, OPEN, PLUGIN, NEITHER = ("open", "from_env"), ("open",), ("from_env",), ()
 
 
 class Setup(NamedTuple):
     command: str
-    #: The number of processes that serve, and of tasks that other processes must have finished.
+    #: The number of long-lived children that serve. With 0, the process that the command starts serves.
     workers: int
+    #: The number of tasks that wait at the same time in processes that must not serve.
     tasks: int = 0
+    #: The rules that CI runs. The other rules are slow variants.
+    default: tuple[str, ...] = BOTH
+    rules: tuple[str, ...] = BOTH
 
 
-GUNICORN = "gunicorn serving.web:wsgi --config python:serving.gunicorn_config --bind unix:{socket}"
+GUNICORN = "gunicorn --config python:serving.gunicorn_config --bind unix:{socket}"
+UVICORN_WORKER = f"{GUNICORN} --worker-class uvicorn.workers.UvicornWorker --workers 2"
+# By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
+UWSGI = (
+    "frameworks.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
+    f"--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --binary-path '{sys.executable}'"
+)
+WSGI_FILE = Path(__file__).with_name("project") / "wsgi.py"
+CELERY = "worker --pool prefork --concurrency 2 --max-tasks-per-child 1 --prefetch-multiplier 1 --without-mingle"
 SETUPS = {
-    "gunicorn-preload": Setup(f"{GUNICORN} --workers 2 --preload", 2),
-    "gunicorn-max-requests": Setup(f"{GUNICORN} --max-requests 3 --preload", 1),
-    "pool-fork": Setup("serving.pool fork", 1, tasks=4),
-    "gunicorn": Setup(f"{GUNICORN} --workers 2", 2),
-    "gunicorn-max-requests-threads": Setup(f"{GUNICORN} --max-requests 3 --threads 2", 1),
-    "uvicorn": Setup("uvicorn serving.asgi:app --workers 2 --uds {socket}", 2),
-    "granian": Setup("granian serving.worker:wsgi --interface wsgi --workers 2 --uds {socket}", 2),
-    "celery": Setup("celery -A serving.tasks worker -c 2 --max-tasks-per-child 1 --without-mingle", 1, tasks=6),
-    "dramatiq": Setup("dramatiq serving.actors --processes 2 --threads 1", 2),
-    "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 1, tasks=2),
-    "django-runserver": Setup("serving.manage runserver 127.0.0.1:{port}", 1),
-    "django-shell": Setup(GUNICORN, 1, tasks=1),
-    "pool-spawn": Setup("serving.pool spawn", 1, tasks=4),
-    "pool-forkserver": Setup("serving.pool forkserver", 1, tasks=4),
+    "gunicorn": Setup(f"{GUNICORN} serving.web:wsgi --workers 2", 2, default=NEITHER),
+    "gunicorn-preload": Setup(f"{GUNICORN} serving.web:wsgi --workers 2 --preload", 2),
+    "gunicorn-max-requests": Setup(f"{GUNICORN} serving.web:wsgi --max-requests 3 --preload", 1),
+    "gunicorn-max-requests-threads": Setup(
+        f"{GUNICORN} serving.web:wsgi --max-requests 3 --threads 2", 1, default=NEITHER
+    ),
+    "gunicorn-uvicorn": Setup(f"{UVICORN_WORKER} serving.asgi:app", 2, default=NEITHER),
+    "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} serving.asgi:app --preload", 2),
+    "uvicorn": Setup("uvicorn serving.asgi:app --workers 2 --uds {socket}", 2, default=NEITHER),
+    "granian": Setup("granian serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2, default=PLUGIN),
+    "uwsgi": Setup(f"{UWSGI} --module serving.web:wsgi", 2),
+    "uwsgi-lazy-apps": Setup(f"{UWSGI} --module serving.web:wsgi --lazy-apps", 2, default=NEITHER),
+    "uwsgi-fork-hooks": Setup(f"{UWSGI} --module serving.web:wsgi --py-call-uwsgi-fork-hooks", 2, default=OPEN),
+    "flask-gunicorn": Setup(f"{GUNICORN} serving.flask_app:app --workers 2", 2, default=PLUGIN),
+    "flask-gunicorn-preload": Setup(f"{GUNICORN} serving.flask_app:app --workers 2 --preload", 2, default=NEITHER),
+    "flask-reloader": Setup("flask --app serving.flask_app run --debug --port {port}", 1),
+    "celery": Setup(f"celery --app serving.tasks {CELERY}", 0, tasks=2),
+    "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 0, tasks=1),
+    "dramatiq": Setup("dramatiq serving.actors --processes 2 --threads 1", 2, default=PLUGIN),
+    # A management command runs beside this server.
+    "django-wsgi": Setup(f"{GUNICORN} serving.project.wsgi --workers 2 --preload", 2, tasks=1),
+    "django-asgi": Setup("uvicorn serving.project.asgi:application --uds {socket}", 0, default=PLUGIN),
+    "django-uwsgi": Setup(f"{UWSGI} --module serving.project.wsgi --py-call-uwsgi-fork-hooks", 2, default=PLUGIN),
+    "django-uwsgi-file": Setup(f"{UWSGI} --wsgi-file '{WSGI_FILE}' --lazy-apps", 2, rules=PLUGIN),
+    "django-reloader": Setup("serving.project.manage runserver 127.0.0.1:{port}", 1, default=PLUGIN),
+    "django-celery": Setup(f"celery --app serving.project.celery {CELERY}", 0, tasks=2, rules=PLUGIN),
+    "pool-fork": Setup("serving.pool fork", 0, tasks=2),
+    "pool-spawn": Setup("serving.pool spawn", 0, tasks=2, default=NEITHER),
+    "pool-forkserver": Setup("serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
+ROWS = [
+    pytest.param(name, rule, marks=() if rule in setup.default else pytest.mark.slow)
+    for name, setup in SETUPS.items()
+    for rule in setup.rules
+]
+#: The words of a command that need a module of another name.
+MODULES = {"serving.asgi:app": "starlette", "frameworks.run_uwsgi": "pyuwsgi"}
+#: The leader loop and the shard items.
+ROLES = 7
 
 
 def events(server, kind):
@@ -54,77 +102,185 @@ def pids(server, *kinds):
     return {pid for kind in kinds for pid, _ in events(server, kind)}
 
 
+def roles(server):
+    """Return the number of leader loops and shard functions that are running in each process."""
+    return Counter(pid for pid, _ in events(server, "held")) - Counter(pid for pid, _ in events(server, "stopped"))
+
+
+def children(server):
+    found = set()
+    for path in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):  # the process has exited
+            state, parent = path.read_text().rpartition(")")[2].split()[:2]
+            if int(parent) == server.process.pid and state != "Z":
+                found.add(int(path.parent.name))
+    return found
+
+
 def serving(server):
-    try:
-        rows = json.loads(run("-m", "coord", "session", "ls", "-d", str(server.data), "-o", "json"))
-    except AssertionError as error:  # the member has not started, or is moving to another worker
-        print(error)
-        return {}
+    """Return the work that each process serves, according to the group."""
+    rows = json.loads(run("-m", "coord", "session", "ls", "-d", str(server.data), "-o", "json"))
     return {int(row["owner"].rpartition("-")[2]): row["serves"] for row in rows if row["serves"]}
+
+
+def await_workers(server, setup, replaced=frozenset()):
+    """Wait until the expected number of long-lived processes share all roles, and return their ids."""
+
+    def workers():
+        assert server.process.poll() is None
+        held = roles(server)
+        candidates = (children(server) if setup.workers else {server.process.pid}) - replaced
+        return held.total() == ROLES and len(held) == max(1, setup.workers) and set(held) <= candidates and set(held)
+
+    return until(workers, "the workers share all roles", interval=0.05)
 
 
 def start_redis(stack, directory):
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed")
-    import redis
-    import rq
-
     command = ["redis-server", "--port", "0", "--unixsocket", f"{directory}/redis", "--save", ""]
-    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=directory))
     stack.callback(process.kill)
     until((directory / "redis").exists, "Redis listens")
-    with redis.Redis(unix_socket_path=f"{directory}/redis") as connection:
-        for _ in range(SETUPS["rq"].tasks):
-            rq.Queue(connection=connection).enqueue("serving.application.task")
 
 
-def await_new_run(server):
-    before = len(events(server, "began"))
-    return until(lambda: events(server, "began")[before:], "a run begins")[0]
+def send_tasks(name, server, variables, stack):
+    """Make processes that must not serve use coord. The waiting tasks come last, so they run in recycled children."""
+    place = server.data.with_name("redis")
+    if "celery" in name:
+        app = pytest.importorskip("celery").Celery(broker=f"redis+socket://{place}", set_as_current=False)
+        with app, app.connection_for_write() as connection:
+            for done, waits in ((0, False), (2, True)):
+                until(lambda done=done: len(events(server, "task")) == done, "the first tasks finish")
+                for _ in range(2):
+                    app.send_task("task", [waits], connection=connection, ignore_result=True)
+    elif name == "rq":
+        with pytest.importorskip("redis").Redis(unix_socket_path=str(place)) as connection:
+            for waits in (False, True):
+                pytest.importorskip("rq").Queue(connection=connection).enqueue("serving.application.task", waits)
+    elif name == "django-wsgi":
+        script = "from serving.application import task; task()"
+        command = [sys.executable, "-m", "serving.project.manage", "shell", "--command", script]
+        process = stack.enter_context(subprocess.Popen(command, env=environment(DATA=str(server.data), **variables)))
+        stack.callback(process.kill)
 
 
-def recycle_during_a_run(server):
-    """The only worker must handle more than `max_requests` requests during a run, and be replaced after the run."""
+def during_a_run(server, action):
+    """Call `action` with the id of a process that is running the job. The run continues until `action` returns."""
+    before = len(events(server, "prolonged"))
     (prolong := server.data.with_name("prolong")).touch()
-    pid, due = until(lambda: events(server, "prolonged"), "a run is in progress")[0]
-    for _ in range(6):
-        server.get()
-    assert [each for each, _ in events(server, "request")] == [pid] * 6
+    pid, due = until(lambda: events(server, "prolonged")[before:], "a run is in progress")[0]
+    action(pid)
     prolong.unlink()
     until(lambda: (pid, due) in events(server, "ended"), "the run ends")
-    until(lambda: server.get() or len(pids(server, "worker")) > 1, "the worker is replaced", interval=0.1)
 
 
-@pytest.mark.parametrize("name", slow_after(2, list(SETUPS)))
-def test_only_long_lived_workers_serve_and_their_work_finishes(directory, name):
+def send_signal(server, target, number, worker):
+    os.kill(target, number)
+    until(lambda: not roles(server)[worker], "the worker starts to shut down")
+
+
+def exceed_max_requests(server, worker):
+    for _ in range(6):
+        server.get()
+    assert [pid for pid, _ in events(server, "request")] == [worker] * 6
+
+
+def edit_the_code(server, worker):
+    def reloading():
+        if roles(server)[worker] == ROLES:  # a reloader misses an edit that precedes its first scan
+            with server.data.with_name("edited.py").open("a") as file:
+                file.write("pass\n")
+        return not roles(server)[worker]
+
+    until(reloading, "the worker starts to shut down", interval=0.1)
+
+
+def replace_workers(name, server, workers):
+    """Make the server replace its workers during a run, if it has a way to do so. Returns whether it has."""
+    if "max-requests" in name:
+        during_a_run(server, partial(exceed_max_requests, server))
+        until(lambda: server.get() or pids(server, "request") != workers, "the worker is replaced", interval=0.1)
+    elif "uwsgi" in name:
+        during_a_run(server, partial(send_signal, server, server.process.pid, signal.SIGHUP))
+    elif "reloader" in name:
+        during_a_run(server, partial(edit_the_code, server))
+    else:
+        return False
+    return True
+
+
+def prepare(name, rule, directory, stack, request):
+    """Start the servers that the row needs, and return the application's environment variables."""
+    # gunicorn creates its control socket in one of these directories.
+    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory)) | {"RULE": rule}
+    for file in ("inspecting", "edited.py", "events"):
+        (directory / file).touch()
+    if "celery" in name or name == "rq":
+        start_redis(stack, directory)
+    if "max-requests" in name:
+        variables["BUSY"] = "1"
+    if "django" in name:
+        postgres = stack.enter_context(databases.Postgres(template=request.getfixturevalue("postgres_template")))
+        variables |= {"DJANGO_SETTINGS_MODULE": "serving.project.settings", "POSTGRES_PORT": str(postgres.port)}
+        if rule == "open" or name in ("django-asgi", "django-celery"):  # otherwise wsgi.py migrates
+            run("-m", "django", "migrate", DATA=str(directory / "data"), **variables)
+        if name == "django-wsgi":
+            variables["PRELOADS"] = "1"
+        if name == "django-asgi":
+            variables["ASYNC"] = "1"
+    return variables
+
+
+def await_checks(name, rule, server):
+    """Wait for the framework's own jobs. Django's must run more often in one process than its pools are large."""
+
+    def has_run(kind, times):
+        return any(count >= times for (_, each), count in Counter(events(server, "checked")).items() if each == kind)
+
+    if "flask" in name:
+        until(lambda: has_run("serving.flask_app", 1), "a job has used the application")
+    if "django" in name:
+        until(lambda: has_run("sync", 2), "a job has reused the pools")
+    if (name, rule) == ("django-asgi", "from_env"):
+        until(lambda: has_run("async", 2), "an async job has reused the pools")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: reads the process tree from /proc")
+@pytest.mark.parametrize(("name", "rule"), ROWS)
+def test_only_long_lived_workers_serve_and_their_work_finishes(directory, request, name, rule):
     setup = SETUPS[name]
-    command = setup.command.format(socket="{socket}", directory=directory, port=free_port()).split()
-    pytest.importorskip("django" if name.startswith("django") else command[0].partition(".")[0])
+    command = shlex.split(setup.command.format(socket="{socket}", directory=directory, port=free_port()))
+    for module in {name.partition("-")[0], *map(MODULES.get, command)} - {None, "pool", "uwsgi"}:
+        pytest.importorskip(module)
     with ExitStack() as stack:
-        if name == "rq":
-            start_redis(stack, directory)
-        # gunicorn creates its control socket in one of these directories.
-        variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))
+        variables = prepare(name, rule, directory, stack, request)
         server = stack.enter_context(Server(directory, *command, variables=variables))
-        stack.callback(lambda: print(server.log()))
-        until(lambda: len(pids(server, "worker")) == setup.workers, "the workers start")
-        if name == "django-shell":
-            script = "from serving.application import task; task()"
-            run("-m", "serving.manage", "shell", "-c", script, DATA=str(server.data))
-        if "max-requests" in name:
-            recycle_during_a_run(server)
-        workers = [pid for pid, _ in events(server, "worker")][-setup.workers :]
-        expected = dict.fromkeys(workers, ["schedules", "election leader", "shards items"])  # noqa: RUF024
-        until(lambda: serving(server) == expected, "exactly the workers serve", interval=0.5)
-        until(lambda: len(events(server, "task")) == setup.tasks, "the tasks finish")
-        until(lambda: len(events(server, "held")) - len(events(server, "stopped")) == 7, "all roles are held")
+        stack.callback(lambda: print(server.log(), (directory / "events").read_text()))
 
-        await_new_run(server)
-        # The autoreloader would kill its child.
-        os.kill(workers[0] if name == "django-runserver" else server.process.pid, signal.SIGTERM)
+        # No request has been sent so far.
+        workers = all_workers = await_workers(server, setup)
+        send_tasks(name, server, variables, stack)
+        until(lambda: len(events(server, "waiting")) == setup.tasks, "the tasks use coord")
+        # This takes a period or two, in which a process that wrongly serves would announce itself.
+        runs = len(events(server, "ended"))
+        until(lambda: len(events(server, "ended")) >= runs + 1 + bool(setup.tasks), "the job runs")
+        await_checks(name, rule, server)
+        assert serving(server) == dict.fromkeys(workers, ["schedules", "election leader", "shards items"])  # noqa: RUF024
+        (directory / "inspecting").unlink()
+        until(lambda: pids(server, "waiting") <= pids(server, "task"), "the tasks finish")
+
+        if replace_workers(name, server, workers):
+            workers = await_workers(server, setup, replaced=workers)
+            all_workers = all_workers | workers
+            assert set(serving(server)) == workers
+
+        # A reloader would kill its child.
+        target = min(workers) if "reloader" in name else server.process.pid
+        during_a_run(server, partial(send_signal, server, target, signal.SIGTERM))
         server.process.wait(MAX_WAIT)
 
-        assert pids(server, "began", "held") <= pids(server, "worker")
+        assert pids(server, "began", "held", "checked") <= all_workers
         assert events(server, "ended") == events(server, "began")
-        assert sorted(events(server, "stopped")) == sorted(events(server, "held"))
-        assert "No process serves" not in server.log()
+        assert not roles(server)
+        assert not re.search("No process serves|Traceback", server.log())

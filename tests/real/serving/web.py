@@ -1,5 +1,10 @@
-"""The entry point for gunicorn."""
+"""The entry point for WSGI servers."""
 
-from serving.application import here, wsgi  # noqa: F401
+from serving.application import PLUGINS, here, wsgi  # noqa: F401
 
-here.start()
+if PLUGINS:
+    from coord.contrib.wsgi import serve
+
+    serve(here)
+else:
+    here.start()

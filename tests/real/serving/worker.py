@@ -1,6 +1,5 @@
-"""The entry point for Granian and `rq worker -c`, which import it only in their long-lived processes."""
+"""The entry point for `rq worker -c`, which has no plugin, and imports this module only in its long-lived process."""
 
-from serving.application import here, note, wsgi  # noqa: F401
+from serving.application import here
 
 here.start()
-note("worker")

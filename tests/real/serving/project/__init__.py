@@ -1,0 +1,1 @@
+"""A Django project on PostgreSQL, and its only app."""

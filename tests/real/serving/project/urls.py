@@ -1,0 +1,3 @@
+"""The project has no views."""
+
+urlpatterns = []

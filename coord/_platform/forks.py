@@ -139,7 +139,7 @@ def unregister(obj: ForkAware) -> None:
     _started.discard(obj)
 
 
-def call_later(seconds: float, function: Callable[[], None]) -> None:
+def call_later(seconds: float, function: Callable[[], object]) -> None:
     """Call `function` on a new thread after `seconds`. Safe in a child's fork hook.
 
     Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a

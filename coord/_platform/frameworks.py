@@ -36,6 +36,9 @@ _DJANGO_COMMANDS = frozenset(
 )
 _FLASK_COMMANDS = "shell", "routes"
 
+#: Set by coord's pytest plugin. Tests import jobs without running them.
+is_pytest = False
+
 
 class Role(NamedTuple):
     """What a process does instead of being a long-lived worker."""
@@ -128,10 +131,15 @@ def _flask_command() -> Role | None:
     command = flask_command()
     # Werkzeug sets the first variable when it listens, and the second in the child of its reloader.
     listens, is_child = "WERKZEUG_SERVER_FD" in os.environ, os.environ.get("WERKZEUG_RUN_MAIN") == "true"
-    reloads = _flask_commands[os.getpid()][1] if command == "run" else listens and "werkzeug._reloader" in sys.modules
+    reloads = _flask_commands[os.getpid()][1] if command == "run" else listens and _has_werkzeug_reloader()
     if reloads and not is_child:
         return Role("supervisor", "it is the reloader of the development server")
     return Role("command", f"it runs Flask's {command} command") if command in _FLASK_COMMANDS else None
+
+
+def _has_werkzeug_reloader() -> bool:
+    """Return whether Werkzeug has started its reloader. It tells only the reloader's child."""
+    return "werkzeug._reloader" in sys.modules
 
 
 def _is_under_gunicorn() -> bool:

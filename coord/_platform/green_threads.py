@@ -20,7 +20,7 @@ def is_gevent_patched() -> bool:
     return gevent is not None and bool(gevent.is_module_patched("threading"))
 
 
-def on_this_hub(function: Callable[[], None]) -> Callable[[], None]:
+def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:
     """Wrap `function` so that another native thread can call it safely under gevent.
 
     If gevent has patched `threading` by the time of the call, `function` runs in a greenlet of the current thread.

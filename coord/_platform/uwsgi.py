@@ -83,7 +83,7 @@ def after_fork(function: Callable[[], None]) -> None:
     # The first import of uwsgidecorators replaces the hooks. Import it now, and restore those of the application.
     own = {name: value for name, value in vars(api).items() if callable(value)}
     with suppress(Exception):  # it is optional, and refuses to load without --master
-        __import__("uwsgidecorators")
+        import uwsgidecorators  # noqa: F401
     vars(api).update(own)
     previous = getattr(api, "post_fork_hook", lambda: None)
 

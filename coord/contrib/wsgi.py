@@ -8,7 +8,6 @@ import threading
 import time
 from functools import partial
 
-from coord._features.calls import unused
 from coord._features.calls.caller import Caller, caller_of
 from coord._platform import forks, frameworks, uwsgi
 from coord.contrib._plugin import Handle, restartable, serve_in_background
@@ -34,7 +33,7 @@ def serve(here: Handle) -> None:
         uwsgi.check_threads()
     if role is not None and role.kind == "master":
         os.register_at_fork(after_in_child=partial(_after_fork, caller, os.getpid()))
-    elif role is None and frameworks.flask_command() in ("", "run") and not unused.is_testing:
+    elif role is None and frameworks.flask_command() in ("", "run") and not frameworks.is_pytest:
         importing = [module for module in list(sys.modules.values()) if frameworks.is_importing(module)]
         threading.Thread(target=_serve_once_loaded, args=(caller, importing), name="coord-plugin", daemon=True).start()
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from coord._features.calls import unused
+from coord._platform import frameworks
 
 if TYPE_CHECKING:
     from coord.node import Node
@@ -37,7 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
-    unused.is_testing = True
+    frameworks.is_pytest = True
 
 
 @pytest.hookimpl(hookwrapper=True)

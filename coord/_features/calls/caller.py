@@ -18,11 +18,11 @@ from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.view import ConfigReader, GroupView
 from coord._consensus.machine.commands import WINDOW
-from coord._features.calls import steps, unused
+from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.serving import Serving
 from coord._features.calls.status import Status
-from coord._platform import forks
+from coord._platform import forks, frameworks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
@@ -213,7 +213,18 @@ class Caller:
         if self.starter is not None:
             self.starter.attach_soon()
         if served:
-            unused.expect_start(self)
+            self.serving.expect_start(self._check_started)
+
+    def _check_started(self) -> None:
+        """Handle background work whose coordinator the application has neither started nor used."""
+        work, starter, serving = self.activities(served=True), self.starter, self.serving
+        if not work or serving.always or (starter is not None and not starter.is_idle):
+            return
+        if starter is None or not serving.explicit:
+            serving.report_unstarted(self.name, work)
+        elif serving.exemption() is None or frameworks.role() is None:
+            # Connecting does not make this handle serve, and lets it ask the group whether another process does.
+            starter.connect_soon()
 
     def activities(self, *, served: bool) -> list[str]:
         """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""

@@ -10,10 +10,12 @@ from __future__ import annotations
 import math
 import os
 import random
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
+from weakref import WeakMethod
 
-from coord._platform import forks, frameworks, variables
+from coord._platform import forks, frameworks, uwsgi, variables
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 
@@ -79,7 +81,7 @@ class Serving:
         self._waived: Exemption | None = None
         self._check_at, self._unserved_since = -math.inf, math.inf
         self._wake_at = -math.inf
-        #: `coord._features.calls.unused` is waiting to see whether the coordinator starts.
+        #: The timer of `expect_start` has been set.
         self.expects_start = False
         #: The work that was last reported as having no server.
         self.unserved: list[str] = []
@@ -114,6 +116,24 @@ class Serving:
                 master.reason,
             )
         self._apply_soon()
+
+    def expect_start(self, check: Callable[[], None]) -> None:
+        """Call the method `check` once the coordinator should have started. Safe in a fork hook."""
+        is_wanted = self.explicit and self.wanted
+        if self.expects_start or self.always or uwsgi.forks_without_hooks() or (frameworks.is_pytest and not is_wanted):
+            return
+        self.expects_start, find = True, WeakMethod(check)
+        # A short script ends sooner, and stays quiet.
+        forks.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, lambda: (find() or bool)())
+
+    def report_unstarted(self, name: str, work: list[str]) -> None:
+        if self.exemption() is None:
+            _log.warning(
+                "%s declares %s, but runs none of this work, because its coordinator has not started. Call start() "
+                "when the application is loaded, or use a plugin from coord.contrib. If only other processes should "
+                "run the work, set COORD_SERVE=0.",
+                *(name, ", ".join(work)),
+            )
 
     def suspend(self, reason: str) -> None:
         """Start no work until this is called with an empty `reason`. Safe in a signal handler."""

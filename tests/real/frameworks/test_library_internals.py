@@ -43,6 +43,21 @@ def test_prometheus_client(monkeypatch):
         registry._lock.__enter__.assert_called()
 
 
+WERKZEUG = """
+import subprocess, flask, werkzeug.serving
+from coord._platform.frameworks import _has_werkzeug_reloader
+
+print(_has_werkzeug_reloader())
+subprocess.call = lambda *arguments, **keywords: print(_has_werkzeug_reloader()) or 0
+werkzeug.serving.run_simple("127.0.0.1", 0, flask.Flask("app"), use_reloader=True)
+"""
+
+
+def test_werkzeug():
+    with relies_on("module werkzeug._reloader", frameworks._has_werkzeug_reloader):
+        assert subprocess.check_output([sys.executable, "-c", WERKZEUG], text=True).split() == ["False", "True"]
+
+
 def test_pyzmq():
     with relies_on("module zmq.backend.cython._zmq", link._extension_path):
         assert link._extension_path().endswith(".so")

@@ -8,7 +8,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.calls import serving, unused
+from coord._features.calls import serving
+from coord._platform import frameworks
 from serving.test_rules import declare, script
 from support.waiting import MAX_WAIT, until
 
@@ -98,7 +99,7 @@ def test_a_child_inherits_neither_start_nor_the_variable_of_its_pool_and_has_no_
 def test_a_handle_that_is_never_used_reports_its_work_until_another_process_serves(
     here, directory, monkeypatch, caplog
 ):
-    monkeypatch.setattr(unused, "is_testing", False)
+    monkeypatch.setattr(frameworks, "is_pytest", False)
     ran = declare(here)
     until(lambda: UNSERVED in caplog.text)
     with coord.from_env(data_dir=directory, registry=None) as worker:
@@ -116,7 +117,7 @@ def test_a_handle_that_is_never_used_reports_its_work_until_another_process_serv
     ],
 )
 def test_any_other_coordinator_that_never_starts_logs_a_warning(directory, monkeypatch, caplog, make):
-    monkeypatch.setattr(unused, "is_testing", False)
+    monkeypatch.setattr(frameworks, "is_pytest", False)
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.1)
     here = make(directory)
     here.schedule("job", 1)(lambda: None)

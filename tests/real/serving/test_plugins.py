@@ -10,7 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.calls import serving, unused
+from coord._features.calls import serving
+from coord._platform import frameworks
 from coord.contrib import asgi, wsgi
 from frameworks.server import Server
 from serving.test_rules import declare
@@ -28,7 +29,7 @@ def here(directory, monkeypatch):
 
 @pytest.fixture
 def outside_pytest(monkeypatch):
-    monkeypatch.setattr(unused, "is_testing", False)
+    monkeypatch.setattr(frameworks, "is_pytest", False)
 
 
 @pytest.mark.parametrize("plugin", [wsgi.serve, asgi.lifespan])

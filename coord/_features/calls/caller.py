@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, MutableSet
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Literal, NoReturn, Protocol
+from typing import Any, Literal, NoReturn, Protocol, runtime_checkable
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
@@ -35,8 +35,7 @@ Feature = Literal["cluster", "registers", "transactions"]
 class Registration(Protocol):
     """A handle or callback that keeps per-run state. A run lasts from the coordinator's start until it stops.
 
-    A `coord.open` handle starts a new run in each forked child and after each restart. A registration that a fork keeps
-    but a restart does not also has the method `_ends_at_stop`, which returns whether that is currently the case.
+    A `coord.open` handle starts a new run in each forked child and after each restart.
     """
 
     def _carry_over(self, forked: bool) -> None:
@@ -45,6 +44,14 @@ class Registration(Protocol):
         forked: true in a child's fork hook, and false after a stop. In the fork hook, locks of other threads may be
             held forever, so the method must not block or call the application.
         """
+
+
+@runtime_checkable
+class _Inheritable(Protocol):
+    """A registration with state that a forked child continues, but a restart does not."""
+
+    def _ends_at_stop(self) -> bool:
+        """Return whether the registration currently has such state."""
 
 
 class Starter(Protocol):
@@ -171,7 +178,7 @@ class Caller:
         """Return whether a restart would end something: a hold, a watch, a membership or an ephemeral key."""
         if self._owns_state or (self.loop is not None and self.loop.engine.requests.held):
             return True
-        return any(getattr(each, "_ends_at_stop", bool)() for each in self._registrations.all())
+        return any(isinstance(each, _Inheritable) and each._ends_at_stop() for each in self._registrations.all())
 
     def _reset(self) -> None:
         #: `keep_running` has been called.

@@ -123,21 +123,34 @@ def test_an_inline_call_does_not_wait_for_a_stopped_member(three, client, who, m
     assert client.config.entry("once", linearizable=True).version == 1
 
 
+def for_each_line(reaches, least=100):
+    """Call `reaches(number)` for each line of a call that has over `least` lines when it is made inline.
+
+    A call takes the shorter general path whenever the background thread is busy, and then does not reach the line.
+    """
+    for number in range(least + 1):
+        until(partial(reaches, number), f"an inline call reaches line {number}")
+    while reaches(number := number + 1):
+        pass
+
+
 def test_ctrl_c_at_any_line(client):
     def interrupt():
         raise KeyboardInterrupt
 
-    numbering = engine(client).numbering
-    for number in itertools.count():
+    numbering, keys = engine(client).numbering, itertools.count()
+
+    def reaches(number):
         try:
-            at_line(number, interrupt, partial(client.config.put, f"at/{number}", 1, **LONG))
-            break
+            return at_line(number, interrupt, partial(client.config.put, f"at/{next(keys)}", 1, **LONG))
         except KeyboardInterrupt:
             until(lambda: not len(numbering), "it is given up")
         client.config.put("k", number, **LONG)
         assert client.config.get("k", **LONG) == number
         assert not numbering._ended and threading.get_ident() not in gil._waiters
-    assert number > 100, "it went the general way"
+        return True
+
+    for_each_line(reaches)
     assert {entry.version for entry in client.config.entries("at/")} == {1}
     with blocked_loop(client):
         client.config.put("k", "still a side call", **LONG)
@@ -151,12 +164,16 @@ def test_a_signal_handler_that_writes_at_any_line(client):
         config.put(key, 1, **LONG)
         assert config.get(key, **LONG) == 1
 
-    for number in itertools.count():
-        if not at_line(number, partial(handler, f"in/{number}"), partial(config.put, f"out/{number}", 1, **LONG)):
-            break
+    def reaches(number):
+        key = len(calls)
+        calls.append(at_line(number, partial(handler, f"in/{key}"), partial(config.put, f"out/{key}", 1, **LONG)))
         until(lambda: not numbering._ended, "all replies are acknowledged")
-    assert number > 100, "it went the general way"
-    assert [entry.version for entry in config.entries("in/") + config.entries("out/")] == [1] * (2 * number + 1)
+        return calls[-1]
+
+    calls = []
+    for_each_line(reaches)
+    writes = len(calls) + sum(map(bool, calls))
+    assert [entry.version for entry in config.entries("in/") + config.entries("out/")] == [1] * writes
 
 
 def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkeypatch):
@@ -316,14 +333,16 @@ def test_ctrl_c_at_any_line_leaks_no_lock(locker, inside, cached, monkeypatch):
 
     monkeypatch.setattr(lock_cache, "IDLE_SECONDS", 3 * MAX_WAIT)
     loop = locker._caller.running_loop()
-    for number in itertools.count():
+
+    def reaches(number):
         use()
         with suppress(KeyboardInterrupt):
-            interruptions.at_line(number, interrupt, use, inside)
-            break
+            return interruptions.at_line(number, interrupt, use, inside)
         loop.call(engine(locker).requests.cache.clear, MAX_WAIT)
         assert_nothing_is_left(locker)
-    assert number > (10 if cached else 100), "the call took another path"
+        return True
+
+    for_each_line(reaches, 10 if cached else 100)
 
 
 @pytest.mark.parametrize("inside", [LockRequests.acquire_locally, LockRequests.release_locally])

@@ -52,7 +52,13 @@ SECTIONS = [
     ("Sessions", "", "Session"),
     ("Recipes", "", "Party Barrier DoubleBarrier Counter"),
     ("Membership", "Guide: [members](../operations/members.md).", "Cluster Member LeaderChange"),
-    ("Celery", "Guide: [integrations](../guides/integrations.md).", "contrib.celery.LeaderScheduler"),
+    (
+        "Plugins",
+        "Guides: [deployment](../guides/deployment.md) and [integrations](../guides/integrations.md).",
+        "contrib.asgi.lifespan contrib.asgi.with_lifespan contrib.wsgi.serve contrib.flask.Coord "
+        "contrib.django.get_wsgi_application contrib.django.get_asgi_application contrib.celery.serve "
+        "contrib.celery.LeaderScheduler",
+    ),
     (
         "Testing",
         "Guide: [testing](../guides/testing.md).",
@@ -239,7 +245,10 @@ def entry(name: str, documented: dict[object, str]) -> Iterator[str]:
         yield CONSTANTS[name]
         return
     if name.startswith("coord.contrib."):  # Not imported, because its dependency is optional.
-        yield from markdown(ast.get_docstring(definition(*name.rsplit(".", 1))))
+        node = definition(*name.rsplit(".", 1))
+        if isinstance(node, Function):
+            yield signature(name, node, bound=False)
+        yield from markdown(ast.get_docstring(node))
         return
     value = resolve_name(name)
     node = definition(source_module(value), value.__name__)

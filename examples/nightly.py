@@ -1,7 +1,7 @@
 """A scheduled report: each due time runs in one worker, the schedule outlives a worker, and old runs can be backfilled.
 
 So that the example runs as it is, three workers share one process and the report is due every second. In an
-application, each worker is a process that calls `coord.open(data_dir=...)`, and the job is the same.
+application, each worker is a process that calls `coord.from_env(data_dir=...)`, and the job is the same.
 """
 
 from __future__ import annotations

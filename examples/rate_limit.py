@@ -16,12 +16,12 @@ def wait_for_slot(here: coord.Coordinator, name: str, per_second: float) -> None
 
 
 def worker(directory: str) -> None:
-    with coord.open(data_dir=directory) as here:
+    with coord.from_env(data_dir=directory) as here:
         for _ in range(4):
             wait_for_slot(here, "mail", per_second=10)
 
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=directory), ThreadPoolExecutor() as pool:
+with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=directory), ThreadPoolExecutor() as pool:
     started = time.time()
     list(pool.map(worker, [directory] * 3))
     print(f"12 calls stayed within the limit: {time.time() - started >= 1.1}")

@@ -13,7 +13,7 @@ from django.db import connection, models, transaction
 
 import coord
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=f"{directory}/coord") as here:
+with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{directory}/coord") as here:
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{directory}/orders.db"}
     settings.configure(DATABASES={"default": database})
     django.setup()

@@ -19,7 +19,7 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=f"{directory}/coord") as here:
+with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{directory}/coord") as here:
     engine = create_engine(f"sqlite:///{directory}/orders.db")
     Base.metadata.create_all(engine)
     Session = sessionmaker(engine)

@@ -20,15 +20,20 @@ from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
 PAGE = read("deployment")
-MAIN, COORDINATION, WSGI, TASKS, CONTAINER = blocks(PAGE)
-UVICORN, GUNICORN, KEYGEN, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+MAIN, DJANGO, FLASK, TASKS = blocks(PAGE)
+UVICORN, GUNICORN, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
 JOBS = """
 import os
-from coordination import here
 
 @here.schedule("report", 1)
 def report(due):
     os.write(1, f"job ran in {os.getpid()}\\n".encode())
+"""
+SETTINGS = """
+import os
+BASE_DIR = os.getcwd()
+INSTALLED_APPS = ["django.contrib.sessions", "coord.contrib.django", "shop"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
 """
 
 
@@ -61,6 +66,17 @@ def wait_for_workers(server: Server) -> None:
     until(lambda: server.log().count("Application startup complete") == 2, "both workers have started")
 
 
+def start_gunicorn(workdir: Path, *command: str, **variables: str) -> Server:
+    pytest.importorskip("gunicorn")
+    # gunicorn creates its control socket in one of these directories.
+    variables |= dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(workdir))
+    return Server(workdir, *command, "--bind", "unix:{socket}", variables=variables)
+
+
+def variables_of(block: str) -> dict[str, str]:
+    return dict(re.findall(r"^(COORD_\w+)=(\S+)", block, re.MULTILINE))
+
+
 def job_pid(server: Server) -> int:
     return int(until(lambda: re.findall(r"job ran in (\d+)\n", server.log()), "the job runs")[0])
 
@@ -89,24 +105,31 @@ def test_the_fastapi_service(workdir: Path) -> None:
         check_clean_exit(server)
 
 
-def test_a_gunicorn_worker_runs_the_job(workdir: Path) -> None:
-    pytest.importorskip("gunicorn")
-    wsgi = f"from wsgiref.simple_server import demo_app as application\n{WSGI}"
-    for name, code in {"coordination.py": COORDINATION, "jobs.py": JOBS, "wsgi.py": wsgi}.items():
+def test_django_migrates_before_it_runs_the_job(workdir: Path) -> None:
+    pytest.importorskip("django")
+    (workdir / "shop").mkdir()
+    jobs = f"from coord.contrib.django import here\n{JOBS}"
+    for name, code in {"settings.py": SETTINGS, "shop/jobs.py": jobs, "wsgi.py": DJANGO}.items():
         (workdir / name).write_text(code)
-    # gunicorn creates its control socket in one of these directories.
-    variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(workdir))
-    with Server(workdir, *server_command(GUNICORN), "--bind", "unix:{socket}", variables=variables) as server:
+    with start_gunicorn(workdir, "gunicorn", "wsgi", PYTHONUNBUFFERED="1") as server:
+        assert job_pid(server) != server.process.pid
+        assert "Applying sessions" in server.log().partition("job ran")[0]
+        assert (workdir / "coord-data").is_dir()
+        check_clean_exit(server)
+
+
+def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
+    pytest.importorskip("flask")
+    (workdir / "app.py").write_text(FLASK + JOBS)
+    with start_gunicorn(workdir, *server_command(GUNICORN)) as server:
         assert job_pid(server) != server.process.pid
         check_clean_exit(server)
 
 
 def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
     pytest.importorskip("celery")
-    tasks = f'from celery import Celery\napp = Celery(broker="memory://")\n{TASKS}'
-    for name, code in {"coordination.py": COORDINATION, "jobs.py": JOBS, "tasks.py": tasks}.items():
-        (workdir / name).write_text(code)
-    with Server(workdir, "celery", "-A", "tasks", "worker", "--concurrency", "1") as server:
+    (workdir / "tasks.py").write_text(TASKS + JOBS)
+    with Server(workdir, "celery", "-A", "tasks", "--broker", "memory://", "worker", "--concurrency", "1") as server:
         assert job_pid(server) == server.process.pid
 
 
@@ -114,16 +137,24 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
     httpx = pytest.importorskip("httpx")
     port, metrics = free_port(), f"127.0.0.1:{free_port()}"
     seeds = {"orders-coord:7400": f"localhost:{port}"}
-    loopback = {'"0.0.0.0:9464"': f'"{metrics}", bind="tcp://127.0.0.1:{port}"'}
-    call = replace(CONTAINER, {"/state/coord": "state", **seeds, **loopback})
-    code = replace(MAIN, {'here = coord.aio.open(data_dir="shared")': call})
+    variables = variables_of(replace(CONTAINER, {"/state/coord": "state", "0.0.0.0:9464": metrics, **seeds}))
+    variables["COORD_BIND"] = f"tcp://127.0.0.1:{port}"
+    # The migration would wait up to 70 s for the first lock of the new group.
+    code = replace(MAIN, {"lifespan(here, migrate)": "lifespan(here)"})
     secret = run_shell(KEYGEN + "printenv COORD_SECRET", workdir).split()[-1]
     with (
-        start_uvicorn(workdir, code, COORD_SECRET=secret) as server,
+        start_uvicorn(workdir, code, COORD_SECRET=secret, **variables) as server,
         httpx.Client(base_url=f"http://{metrics}", timeout=MAX_WAIT, trust_env=False) as web,
     ):
         wait_for_workers(server)
-        until(lambda: web.get("/readyz").is_success, "the container is ready")
+
+        def is_ready() -> bool:
+            try:
+                return bool(web.get("/readyz").is_success)
+            except httpx.ConnectError:  # the plugin connects in the background
+                return False
+
+        until(is_ready, "the container is ready")
         paths = re.findall(r"^\| `(/\w*)` \|", PAGE, re.MULTILINE)
         assert [web.get(path).status_code for path in paths] == [200] * 4
         until(lambda: "report" in run_shell(replace(REMOTE_COMMAND, seeds), workdir), "the command lists the job")
@@ -133,6 +164,4 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
 def test_the_container_settings_match_the_kubernetes_guide() -> None:
     """That guide's files are tested on a real cluster."""
     manifest = (ROOT / "examples" / "kubernetes" / "orders.yaml").read_text()
-    variables = re.findall(r'name: COORD_(?!DATA_DIR)(\w+), value: "?([^"}]+)', manifest)
-    arguments = re.findall(r'^    (?!data_dir|on_fork|keys)(\w+)="?([^",]+)', CONTAINER, re.MULTILINE)
-    assert dict(arguments) == {name.lower(): value for name, value in variables} != {}
+    assert variables_of(CONTAINER) == dict(re.findall(r'name: (COORD_\w+), value: "?([^"}]+)', manifest)) != {}

@@ -97,16 +97,14 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
 
 
 def test_the_leader_loops_run(workdir: Path) -> None:
-    first, second, _, asynchronous = blocks(read("elections"))
+    first, second, _ = blocks(read("elections"))
     wait = """
 for key in "poller", "refunds/poller":
     with here.config.watch(key) as events:
         print(next(events).value == here.name)
 here.stop()
 """
-    swept = 'print((await anext(here.config.watch("sweeper"))).value == here.name)'
-    code = first + second + wait + asynchronous.replace("await here.wait(1)", swept)
-    assert forked_output(code, workdir) == "True\nTrue\nTrue\n"
+    assert forked_output(first + second + wait, workdir) == "True\nTrue\n"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -204,10 +202,32 @@ def test_the_module_of_a_server_that_forks(workdir: Path, examples: list[str]) -
     assert not [name for name in os.listdir(workdir / "data") if "attach" in name]
 
 
+#: Prints the tags of the event that a failing job causes. Nothing is sent.
+FAILING = """
+import queue, sentry_sdk
+events = queue.Queue()
+class Transport(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            events.put(event)
+{code}
+here.schedule("report", 1)(lambda: 1 / 0)
+with here:
+    print(events.get(timeout=60)["tags"])
+"""
+
+
+def test_sentry_gets_the_name_of_the_job(workdir: Path, examples: list[str]) -> None:
+    pytest.importorskip("sentry_sdk")
+    local = 'init("http://key@127.0.0.1:1/1", transport=Transport, auto_enabling_integrations=False, '
+    (workdir / "main.py").write_text(FAILING.format(code=examples[1].replace("init(", local)))
+    assert run("main.py", directory=workdir) == "{'schedule': 'report'}\n"
+
+
 @pytest.mark.slow
 def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
-    code = examples[2].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
+    code = examples[3].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
     code = code.replace('here.config["reports/last"] = key', 'print("sent", key, flush=True)')
     assert "seconds=0.2" in code and "print" in code and "%S" in code
     (workdir / "jobs.py").write_text(f"import threading\n{code}\nthreading.Event().wait()\n")
@@ -230,7 +250,7 @@ def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str
 @pytest.mark.slow
 def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
-    code = examples[3].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
+    code = examples[4].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
     assert OWN in code
     (workdir / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
     schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=workdir, env=environment()) for _ in range(3)]
@@ -255,8 +275,8 @@ def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]
 
 
 def test_the_celery_scheduler_has_the_documented_path(examples: list[str]) -> None:
-    assert 'app.conf.coordinator = "coordination:here"' in examples[1]
-    assert "-S coord.contrib.celery.LeaderScheduler" in examples[1]
+    assert 'app.conf.coordinator = "coordination:here"' in examples[2]
+    assert "-S coord.contrib.celery.LeaderScheduler" in examples[2]
     pytest.importorskip("celery")
     from coord.contrib.celery import LeaderScheduler
 
@@ -285,7 +305,7 @@ with coord.testing.Group(virtual=True) as group:
 def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("flask")
     assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
-    (workdir / "web.py").write_text(examples[4])
+    (workdir / "web.py").write_text(examples[5])
     (workdir / "main.py").write_text(WITHOUT_QUORUM)
     assert run("main.py", directory=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
@@ -293,11 +313,11 @@ def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> Non
 @pytest.mark.slow
 def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
-    assert len(examples) == 6
-    made = examples[5].replace(
+    assert len(examples) == 7
+    made = examples[6].replace(
         "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
     )
-    assert made != examples[5]
+    assert made != examples[6]
     (workdir / "conftest.py").write_text(made)
     tests = [
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)

@@ -61,6 +61,9 @@ class AsyncJob(Protocol[T_co]):
     async def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
         """Have a serving worker run this schedule now, and wait for the run. Cancelling the call does not end it."""
 
+    async def last_success(self) -> datetime | None:
+        """Return the latest due time whose run succeeded in any worker, in the schedule's time zone, or None."""
+
 
 def async_methods(bridge: Bridge, controls: JobControls) -> dict[str, Callable[..., Any]]:
     """Return the async versions of a job's methods, by name."""
@@ -122,7 +125,10 @@ async def _run(
     run = None if key is None else job.new_run(name, key, explicit)
     if run is None or await bridge.query(run.is_done):
         return job.report(run)
-    return await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))
+    report = await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))
+    if job.has_waited_in_vain(report):
+        await bridge.call(job.warn_of_failure, name, report)
+    return report
 
 
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:

@@ -11,15 +11,17 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from coord.testing.group import QUICK, Group
     from coord.testing.isolation import in_memory
+    from coord.testing.jobs import skip_retry_delays
     from coord.testing.participants import check_participant
 
-__all__ = ["QUICK", "Group", "check_participant", "in_memory"]
+__all__ = ["QUICK", "Group", "check_participant", "in_memory", "skip_retry_delays"]
 
 
 def __getattr__(name: str) -> Any:
     """Import the tools lazily. pytest always loads this package, even on Windows and even if no test needs it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from coord.testing import group, isolation, participants
+    from coord.testing import group, isolation, jobs, participants
 
-    return getattr({"check_participant": participants, "in_memory": isolation}.get(name, group), name)
+    modules = {"check_participant": participants, "in_memory": isolation, "skip_retry_delays": jobs}
+    return getattr(modules.get(name, group), name)

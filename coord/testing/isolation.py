@@ -15,6 +15,7 @@ from coord._platform.logs import Log
 from coord.aio import coordinator as aio
 from coord.node import Node
 from coord.options import for_member
+from coord.testing.jobs import run_triggered
 
 _log = Log("coord.host")
 
@@ -25,7 +26,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
 
     Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
     without losing the group's data. The block receives the group's only member, which can act as another worker.
-    Scheduled jobs run only when they are called, so that a test's result does not depend on the time of day.
+    Scheduled jobs run only when they are called or triggered, so that a test does not depend on the time of day.
     Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
 
     A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
@@ -59,6 +60,7 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     set_backend(handle, client)
     background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
     caller.runs_schedules, caller.runs_recovery, caller.serving.always = False, False, True
+    triggered, caller.run_triggered = caller.run_triggered, run_triggered
     try:
         yield
     finally:
@@ -67,4 +69,5 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
         caller.rename(name, owner)
         caller.starter = starter
         caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
+        caller.run_triggered = triggered
         set_backend(handle, backend)

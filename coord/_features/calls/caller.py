@@ -152,6 +152,8 @@ class Caller:
         self.work_wrappers: list[Any] = []
         #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
         self.runs_schedules = True
+        #: Replaces the timer's part in `Job.trigger` there: see `coord.testing.jobs`.
+        self.run_triggered: Callable[..., Any] | None = None
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
         self.runs_recovery = True
         self.serving = Serving()

@@ -1,4 +1,4 @@
-"""Implements the `pause`, `resume` and `trigger` methods of a decorated job.
+"""Implements the `pause`, `resume`, `trigger` and `last_success` methods of a decorated job.
 
 `coord._features.jobs.once.Job` documents them.
 """
@@ -6,24 +6,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
+from datetime import datetime, tzinfo
+from functools import partial
 from typing import Any
 
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller
 from coord._features.checks import NAME_BYTES_MAX, check_name, timeout_seconds
-from coord._features.jobs import operations, triggers
+from coord._features.config_map import ConfigMap
+from coord._features.jobs import operations, successes, triggers
 from coord._features.jobs.records import DONE, RAN, JobRun, check_due
 from coord._features.jobs.store import CoordinatorStore
 from coord.errors import CoordError
 
 
 class JobControls:
-    def __init__(self, caller: Caller, name: Name) -> None:
-        self._caller, self._name = caller, name
+    def __init__(self, caller: Caller, name: Name, zone: tzinfo | None) -> None:
+        """Create the controls. `zone` is the time zone of a schedule, and None for a `once` job."""
+        self._caller, self._name, self._zone = caller, name, zone
 
     def methods(self) -> dict[str, Callable[..., Any]]:
-        return {"pause": self.pause, "resume": self.resume, "trigger": self.trigger}
+        return {"pause": self.pause, "resume": self.resume, "trigger": self.trigger, "last_success": self.last_success}
 
     def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
         name, store = self._resolve(name), CoordinatorStore(self._caller)
@@ -36,15 +39,27 @@ class JobControls:
     def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
         name, store = self._name, CoordinatorStore(self._caller)
         if not isinstance(name, str) or name not in self._caller.schedules:
+            if self._zone is not None:
+                raise CoordError(f"Job {name!r} was not run, because this process has withdrawn its schedule. Call it.")
             raise TypeError("Only a schedule can be triggered. To run a `once` job, call it.")
         timeout_seconds(timeout, self._caller.default_timeout)  # reject an invalid timeout before starting
         seconds = timeout_seconds(self._caller.await_start(timeout), self._caller.default_timeout)
+        if (run_triggered := self._caller.run_triggered) is not None:
+            run: JobRun = run_triggered(self._caller, name, check_due(name, due), bool(again), seconds)
+            return run
         store.deadline = store.clock() + seconds + triggers.WITHDRAW_SECONDS
         key, attempt = triggers.trigger(store, name, store.name, check_due(name, due), bool(again), seconds)
         if attempt is not None and attempt.state != DONE:
             details = attempt.error or "its worker died or lost the lock"
             raise CoordError(f"Job {name!r} failed in {attempt.worker}: {details}\n{attempt.traceback}".rstrip())
         return JobRun(DONE if attempt is None else RAN, key)
+
+    def last_success(self) -> datetime | None:
+        if self._zone is None or not isinstance(self._name, str):
+            raise TypeError("Only a schedule has due times. A `once` job can store its progress in the config map.")
+        items = partial(ConfigMap(self._caller).items, linearizable=True)
+        due = successes.last_success(items, self._name, CoordinatorStore(self._caller).now())
+        return None if due is None else datetime.fromtimestamp(due, self._zone)
 
     def _resolve(self, name: str | None) -> str:
         if callable(self._name) == (name is None):

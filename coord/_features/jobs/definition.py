@@ -56,6 +56,7 @@ class Schedule:
         self.name = check_name(name, "job", NAME_BYTES_MAX)
         self.timetable = Timetable(when, tz)
         check_duration("grace", grace)
+        options["zone"] = self.timetable.zone
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
         options |= {"backoff": True} if retry is None else {"retry": retry}
         self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)

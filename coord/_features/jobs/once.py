@@ -7,12 +7,15 @@ worker dies after doing the work but before recording it, the job runs twice.
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, fields
-from datetime import datetime
+from datetime import datetime, tzinfo
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from coord._consensus.wire.job_summary import summarize
 from coord._features.callables import Decorated, Name
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.held_work import working_under
@@ -20,25 +23,31 @@ from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.records import (
+    GIVEN_UP,
     KEEP_SECONDS,
     NOT_NOW,
     RECORDS,
+    RESTING,
     RETRY_SECONDS,
     JobRun,
     check_duration,
     check_key,
     job_of,
+    record_path,
 )
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, check_delay
 from coord._platform.callbacks import check_result, check_sync
-from coord.errors import ConfigurationError
+from coord._platform.logs import Log
+from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:
     from coord._features.calls.caller import Caller
     from coord._features.config_map import ConfigMap
     from coord._features.hold import Hold
+
+_log = Log("coord.jobs")
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -87,6 +96,15 @@ class Job(Protocol[T_co]):
         """
         ...
 
+    def last_success(self) -> datetime | None:
+        """Return the latest due time whose run succeeded in any worker, in the schedule's time zone, or None.
+
+        The job's function may call this to process everything since then. The run in progress does not count, so the
+        result is earlier than `due`, except in a backfill or in the repeat of a completed run. The read is
+        linearizable, and raises the errors of `ConfigMap.get`. Raises TypeError for a `once` job.
+        """
+        ...
+
 
 class JobSettings:
     """The validated arguments of `Coordinator.once`.
@@ -110,6 +128,7 @@ class JobSettings:
         time_limit: float | None = None,
         lock_delay: float | None = None,
         fenced: bool = False,
+        zone: tzinfo | None = None,
     ) -> None:
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
@@ -124,7 +143,9 @@ class JobSettings:
                 )
         check_duration("time_limit", time_limit)
         check_delay(lock_delay)
-        self.caller, self.controls = caller, JobControls(caller, self.name)
+        self.caller, self.controls = caller, JobControls(caller, self.name, zone)
+        #: Only a schedule has a time zone.
+        self._is_scheduled = zone is not None
         self._time_limit, self._lock_delay, self._fenced = time_limit, lock_delay, fenced
         self.key = key if callable(key) else check_key(key)
         self.waits = on_busy == "wait"
@@ -132,6 +153,7 @@ class JobSettings:
         self.timeout = timeout if self.waits else 0
         self._attempts, self._retry, self._keep, self._backoff = attempts, retry, keep, backoff
         self._history = KeyHistory()
+        self._last_warning: object = None
         if isinstance(self.name, str):
             declare(caller, self.name)
 
@@ -147,12 +169,33 @@ class JobSettings:
         passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
         period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep, self._backoff, trigger)
+        period = period._replace(is_scheduled=self._is_scheduled)
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None
         return JobInvocation(self.caller, store or CoordinatorStore(self.caller), period, history, self._time_limit)
 
     def lock(self, run: JobInvocation) -> Lock:
         return Lock(self.caller, run.lock_name, lock_delay=self._lock_delay, fenced=self._fenced)
+
+    def has_waited_in_vain(self, report: JobRun) -> bool:
+        """Return whether a waiting call returns as it would after a success, although the job has failed."""
+        return self.waits and report.outcome in (RESTING, GIVEN_UP)
+
+    def warn_of_failure(self, name: str, report: JobRun) -> None:
+        """Log once for each failed attempt that the job is not done. Blocks to read the attempt's record."""
+        path, last = record_path(name, str(report.key)), None
+        with suppress(CoordError):
+            last = summarize(path, CoordinatorStore(self.caller).read(path, False)[0])
+        if (warning := (os.getpid(), path, last)) == self._last_warning:
+            return
+        self._last_warning = warning
+        _log.warning(
+            "Job %r is not done for period %r, because %s. This call did not run it, %s. If the program must not "
+            "continue without the job, call its run() method and check the outcome.",
+            *(name, report.key),
+            "it failed" if last is None else f"attempt {last.tries} failed in {last.by}: {last.error or 'interrupted'}",
+            "as its retry delay is not over" if report.outcome == RESTING else "as it has no attempts left",
+        )
 
     def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
@@ -191,7 +234,10 @@ def _run(
     run = None if key is None else job.new_run(name, key, explicit)
     if run is None or run.is_done():
         return job.report(run)
-    return execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))
+    report = execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))
+    if job.has_waited_in_vain(report):
+        job.warn_of_failure(name, report)
+    return report
 
 
 def execute(

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.job_summary import number_in, summarize
+from coord._features.jobs import successes
 from coord._features.jobs.attempts import DETAILS, TRACEBACK_LENGTH_MAX, history_after
 from coord._features.jobs.key_history import KeyUse
 from coord._features.jobs.records import (
@@ -60,12 +61,13 @@ class Update(NamedTuple):
     puts: list[Put]
 
     def without_details(self) -> Update:
-        """Return the update without tracebacks and earlier attempts."""
+        """Return the update without tracebacks, earlier attempts and the key of the latest backfill."""
         puts = [
             put._replace(value={field: put.value[field] for field in put.value if field not in DETAILS})
             if isinstance(put.value, dict)
             else put
             for put in self.puts
+            if not successes.is_backfill_path(put.key)
         ]
         return self._replace(puts=puts)
 
@@ -105,6 +107,8 @@ class Period(NamedTuple):
     backoff: bool = False
     #: A triggered run starts despite a pause, a retry delay and `attempts`.
     trigger: Trigger | None = None
+    #: Whether the period key is a due time. See `coord._features.jobs.successes`.
+    is_scheduled: bool = False
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""
@@ -231,6 +235,8 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
     record |= _history(current if current is not None and current.revision > revision else own)
     record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
+    if period.is_scheduled:
+        record["last_due"] = successes.latest_in((before[:2] for before in (own, current) if before), now)
     if previous:
         record |= {"crashes": crashes, "earlier": history_after(previous)}
     ttl = period.ttl if period.explicit and newest != period.key else None
@@ -257,6 +263,9 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
     puts = []
     if failure is None:
         ended = record | {"state": DONE, "error": "", "ended": now, "last_success": now, "failures": 0}
+        if period.is_scheduled and period.explicit:
+            path = successes.backfill_path(period.name)
+            puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
         # An exception's text may contain lone surrogates, as file names do.
         error, traceback = (text.encode(errors="backslashreplace").decode() for text in failure)

@@ -235,6 +235,6 @@ def _blocking_function(decorated, loop: EventLoop):
     def call_method(name, /, *arguments, **keywords):
         return loop.call(lambda: getattr(decorated, name)(*arguments, **keywords))
 
-    for name in ("run", "pause", "resume", "trigger") if hasattr(decorated, "run") else ():
+    for name in ("run", "pause", "resume", "trigger", "last_success") if hasattr(decorated, "run") else ():
         setattr(call, name, functools.partial(call_method, name))
     return call

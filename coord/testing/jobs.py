@@ -1,0 +1,83 @@
+"""Triggers and retries jobs inside `coord.testing.in_memory`, where no timer is running."""
+
+from __future__ import annotations
+
+import math
+import os
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+from coord._consensus.wire.job_pause import read_pause
+from coord._features.calls.caller import Caller, caller_of
+from coord._features.config_map import ConfigMap
+from coord._features.coordinator import Coordinator
+from coord._features.jobs.once import execute
+from coord._features.jobs.records import BUSY, RAN, RETRY_DELAYS, JobRun
+from coord._features.jobs.rules import Trigger
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.triggers import TRIGGERS
+from coord._features.work import Work, WorkCall
+from coord._platform.logs import Log
+from coord._platform.threads import ReentrantEvent, wait_in_slices
+from coord.aio import coordinator as aio
+from coord.aio.bridge import spawn
+from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from coord._features.hold import Hold
+    from coord._features.jobs.definition import Schedule
+
+_log = Log("coord.jobs")
+
+
+def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
+    """End the retry delay of every failed job, so that the next call of the job is its retry.
+
+    Attempt counts and pauses do not change. Call it without `await`, even for an async coordinator. Raises RuntimeError
+    outside `in_memory`, and TypeError if the argument is not a coordinator.
+    """
+    handle = coordinator.sync if isinstance(coordinator, aio.Coordinator) else coordinator
+    if not isinstance(handle, Coordinator):
+        raise TypeError(f"skip_retry_delays expects the coordinator that was passed to in_memory, not {handle!r}.")
+    if (caller := caller_of(handle)).run_triggered is None:
+        raise RuntimeError(
+            f"No retry delay was skipped, because {handle!r} uses its real group. Call skip_retry_delays inside "
+            "coord.testing.in_memory, with the same coordinator."
+        )
+    config = ConfigMap(caller)
+    for path, value in config.items(RETRY_DELAYS, linearizable=True):
+        if read_pause(path, value) is None:
+            config.delete(path)
+
+
+def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, seconds: float) -> JobRun:
+    """Implement `Job.trigger`. As in a serving worker, the run has its own thread, and `wrap_work` applies."""
+    schedule: Schedule = caller.schedules[name]
+    store = CoordinatorStore(caller)
+    # No request is stored, so its revision is 0.
+    trigger = Trigger(f"{TRIGGERS}{name}/{os.urandom(8).hex()}", 0, store.name, due.isoformat() if due else "", again)
+    try:
+        at, run = schedule.prepare_triggered_run(store, trigger)
+    except (ValueError, OverflowError) as error:
+        raise ConfigurationError(str(error)) from None
+
+    def report(error: BaseException) -> None:
+        _log.failure(error, "Schedule %r: the run for %s failed.", name, run.key)
+
+    def call(hold: Hold) -> None:
+        schedule.call(at, hold, run, WorkCall(caller, Work("schedule", name), hold.check, report))
+
+    ended = ReentrantEvent()
+    run.on_cancel = ended.set  # a cancelled run has ended, even if its function never returns
+    result = spawn(partial(execute, schedule.job, run, call))
+    result.add_done_callback(lambda _: ended.set())
+    if not wait_in_slices(ended.wait, None if seconds == math.inf else seconds):
+        raise OutcomeUnknown(f"Job {name!r} is still running after {seconds:g} s. Pass a longer timeout.")
+    if run.outcome == RAN and run.is_cancelled:
+        raise CoordError(f"Job {name!r} failed in {store.name}: it exceeded its time_limit or was cancelled.")
+    if run.outcome == RAN and (failure := result.exception()) is not None:
+        raise CoordError(f"Job {name!r} failed in {store.name}: {failure!r}") from failure
+    if result.result().outcome == BUSY:
+        raise CoordError(f"Job {name!r} was not run, because it is already running. Wait for that run.")
+    return schedule.report_manual_run(at, JobRun(run.outcome, run.key))

@@ -93,7 +93,9 @@ class Loop:
         self._worked = 0.0
         #: The deadline of the next loop iteration while the thread sleeps, and infinity otherwise.
         self._due = math.inf
-        self._beat, self._next_beat = beat, float("inf")
+        #: The longest sleep of the thread, in seconds.
+        self.beat = beat
+        self._next_beat = float("inf")
         self._build: Callable[[Loop, random.Random], Engine] | None = build
         #: Keeps an object alive for as long as the thread runs, even if it has no other references.
         self.keep_alive: object = None
@@ -507,7 +509,7 @@ class Loop:
         self._build = None
         self._engine.counters.transport_dropped = self.transport.dropped()
         self.started_at = time.time()
-        self._next_beat = clock() + self._beat
+        self._next_beat = clock() + self.beat
         self._iterate()
 
     def _iterate(self) -> float | None:
@@ -521,7 +523,7 @@ class Loop:
         if started > self._due or started > self._next_beat:
             # The idle timer may have expired while the thread was working. That also counts as lag.
             self._record_lag(started - min(self._due, self._next_beat))
-        self._next_beat = beat = started + self._beat
+        self._next_beat = beat = started + self.beat
         if not self._many:
             lower_switch_interval(self)
         with self._fork_guard.lock:

@@ -453,6 +453,9 @@ class Coordinator:
         time_limit: float | None = None,
         lock_delay: float | None = None,
         fenced: bool = False,
+        jitter: float = 0,
+        immediately: bool = False,
+        replace: bool = False,
     ) -> Callable[[Callable[..., T]], Job[T]]:
         """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
 
@@ -474,8 +477,13 @@ class Coordinator:
             killed, so a later run may overlap it.
         lock_delay: seconds that the job's lock stays unavailable after its worker is lost. See `lock`.
         fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
+        jitter: each run starts up to this many seconds late. All workers compute the same delay from the name and the
+            due time. `due` is unchanged, and `grace` counts from the delayed start. Must be shorter than the period.
+        immediately: if the group has not seen this name with this `when` and `tz`, run the job now for its latest due
+            time, regardless of `grace` and `jitter`. This happens once for the group, not at each start of a worker.
+        replace: replace this process's schedule with the same name, if there is one. A run in progress finishes.
 
-        Raises ConfigurationError for an invalid argument, or if this coordinator has another schedule with that name.
+        Raises ConfigurationError for an invalid argument, or if the name has another schedule and `replace` is false.
         Raises TypeError if the function has other required parameters, or is a coroutine or generator function.
         """
         return schedules.schedule(
@@ -489,7 +497,21 @@ class Coordinator:
             time_limit=time_limit,
             lock_delay=lock_delay,
             fenced=fenced,
+            jitter=jitter,
+            immediately=immediately,
+            replace=replace,
         )
+
+    def unschedule(self, name: str) -> bool:
+        """Withdraw this process's schedule `name`, and return whether it existed. Does not block.
+
+        A run in progress finishes, and other processes that declare the schedule continue to run it. When the last
+        serving process withdraws it, the group deletes the timetable, so the job does not become overdue. The job's
+        records and its pause remain.
+
+        Raises ConfigurationError if `name` is not a valid job name.
+        """
+        return schedules.unschedule(self._caller, name)
 
     def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid.

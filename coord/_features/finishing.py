@@ -23,6 +23,8 @@ def begin_finishing(caller: Caller) -> None:
     """Set `stopping` for all leader hooks and shard functions, and reject new runs. Idempotent, and does not block."""
     with caller.jobs.condition:
         caller.jobs.stopping = True
+    if caller.schedule_timer is not None:
+        caller.schedule_timer.begin_close()
     for worker in caller.shard_workers[:]:
         worker.begin_close()
     # An exit handler may still call a `leader_only` function.
@@ -54,6 +56,8 @@ def finish(caller: Caller, timeout: float) -> bool:
                     *(loop.name, round(timeout, 1), ", ".join(names)),
                 )
         finished &= not jobs.threads
+    if caller.schedule_timer is not None:
+        caller.schedule_timer.await_withdrawals(deadline)
     jobs.timed_out = not finished and loop.clock() >= deadline
     return finished
 

@@ -341,6 +341,9 @@ class Coordinator:
         time_limit: float | None = None,
         lock_delay: float | None = None,
         fenced: bool = False,
+        jitter: float = 0,
+        immediately: bool = False,
+        replace: bool = False,
     ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
         """Decorate a coroutine function to run on a schedule.
 
@@ -360,7 +363,17 @@ class Coordinator:
             time_limit=time_limit,
             lock_delay=lock_delay,
             fenced=fenced,
+            jitter=jitter,
+            immediately=immediately,
+            replace=replace,
         )
+
+    def unschedule(self, name: str) -> bool:
+        """Withdraw this process's schedule `name`, and return whether it existed. Does not block.
+
+        A run in progress finishes. See `coord.Coordinator.unschedule`.
+        """
+        return self.sync.unschedule(name)
 
     async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid."""

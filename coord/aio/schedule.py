@@ -6,30 +6,58 @@ A manual call runs in the caller's task, like a call of `once`.
 
 from __future__ import annotations
 
+import math
 import signal
 import weakref
-from asyncio import CancelledError
+from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import Awaitable, Callable
+from contextvars import Context
 from datetime import datetime
 from functools import partial
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._features.callables import Decorated
-from coord._features.jobs.definition import Schedule
+from coord._features.jobs.definition import Schedule, check_flag
 from coord._features.jobs.records import JobRun
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._platform.callbacks import check_result
+from coord._platform.event_loops import schedule_on_loop
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJob, async_methods, execute
 
 if TYPE_CHECKING:
+    from coord._client.loop import Loop
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
     from coord._features.work import WorkCall
+    from coord._platform.threads import Task
 
 T = TypeVar("T")
+
+#: Seconds for which an event loop counts as responsive after it has answered a ping.
+_PING_VALID_SECONDS = 0.25
+
+
+class _Ping:
+    """Checks that an event loop is not blocked. A process that cannot start a job must not take its lock."""
+
+    def __init__(self, event_loop: AbstractEventLoop) -> None:
+        self.event_loop = weakref.ref(event_loop)
+        self.is_pending, self.answered_at = False, -math.inf
+
+    def answer(self, loop: Loop, on_response: Task) -> None:
+        def record() -> None:
+            self.is_pending, self.answered_at = False, loop.clock()
+            on_response()
+
+        if loop.running:
+            loop.post(record)
+
+
+#: The schedules of one coordinator share a ping.
+_pings: weakref.WeakKeyDictionary[Loop, _Ping] = weakref.WeakKeyDictionary()
 
 
 class _AsyncSchedule(Schedule):
@@ -40,6 +68,17 @@ class _AsyncSchedule(Schedule):
     def can_run(self) -> bool:
         event_loop = self._callbacks.event_loop
         return event_loop is not None and event_loop.is_running()
+
+    def is_responsive(self, loop: Loop, on_response: Task) -> bool:
+        event_loop = self._callbacks.event_loop
+        if event_loop is None or not self.function.is_async:
+            return event_loop is not None
+        if (ping := _pings.get(loop)) is None or ping.event_loop() is not event_loop:
+            ping = _pings[loop] = _Ping(event_loop)
+        if ping.answered_at < loop.clock() - _PING_VALID_SECONDS and not ping.is_pending:
+            ping.is_pending = True
+            Context().run(schedule_on_loop, event_loop, partial(ping.answer, loop, on_response))
+        return not ping.is_pending
 
     def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
         def wait(awaitable: Awaitable[object]) -> None:
@@ -72,9 +111,10 @@ async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:
 
 
 def schedule(
-    bridge: Bridge, name: str, when: str | float, **options: Any
+    bridge: Bridge, name: str, when: str | float, *, replace: bool = False, **options: Any
 ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
     """Implement `coord.aio.Coordinator.schedule`."""
+    check_flag("replace", replace)
     declared = _AsyncSchedule(bridge, name, when, **options)
 
     def decorate(fn: Callable[..., Awaitable[T]]) -> AsyncJob[T]:
@@ -94,7 +134,7 @@ def schedule(
 
         bridge.callbacks.bind()
         decorated: AsyncJob[T] = function.wrap(call, run, **async_methods(bridge, declared.job.controls))
-        declare(declared, function, decorated)
+        declare(declared, function, decorated, replace)
         return decorated
 
     return decorate

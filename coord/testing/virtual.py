@@ -154,7 +154,7 @@ class VirtualLoop(Loop):
     """A node's loop that is backed by a simulated process instead of a thread."""
 
     def __init__(self, runtime: VirtualTimeRuntime, name: str) -> None:
-        super().__init__(name, _NoTransport(), _not_built_here)  # type: ignore[arg-type]
+        super().__init__(name, _NoTransport(), _not_built_here, beat=float("inf"))  # type: ignore[arg-type]
         self.runtime = runtime
         self.dispatcher = VirtualDispatcher(runtime)
         self._back_off = stream(runtime.simulation.seed, "back off", name)

@@ -10,6 +10,8 @@ import math
 import re
 from collections.abc import Iterator
 from datetime import datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
+from itertools import islice, pairwise
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
@@ -20,15 +22,19 @@ from coord.errors import ConfigurationError
 
 #: The prefix of the config keys that describe schedules. The job's name, a slash and a hash of the timetable follow.
 SCHEDULES = "coord/schedule/"
-#: Each process that runs schedules has an ephemeral key: this prefix, and its session's owner. The value lists the
-#: keys of its schedules, without the prefix SCHEDULES.
+#: Each process that runs schedules has ephemeral keys under this prefix: see `serving_key`. Their values list the keys
+#: of its schedules, without the prefix SCHEDULES.
 SERVING = "coord/serving/"
+#: Readers of 0.3.0 cut an owner's name at "~", so they attribute all of its keys to the same worker.
+_PAGE_MARK = "~+"
 
 _YEAR = 366 * 86_400
 _INTERVAL_MIN, _INTERVAL_MAX = 1, 10 * _YEAR
 _EXPRESSION_LENGTH_MAX = 256
 #: The rarest dates, such as a Monday that is 29 February, are at most 40 years apart.
 _SEARCH_YEARS = 50
+#: The shortest period of an expression is searched among this many due times.
+_PERIOD_SAMPLES = 128
 #: 2026-01-01. An expression without a due time in the `_SEARCH_YEARS` after this is rejected.
 _RECENT = 1_767_225_600
 #: Debian's cron has these, and cronsim does not.
@@ -98,6 +104,15 @@ class Timetable:
         second = None if first is None else self.after(first)
         return math.inf if first is None or second is None else round(second - first, 3)
 
+    @property
+    def period_floor(self) -> float:
+        """A lower bound for the seconds between two due times."""
+        return 60 if isinstance(self.when, str) else self.when
+
+    def shortest_period(self) -> float:
+        """Return the fewest seconds between two due times, ignoring clock changes."""
+        return _shortest_cron_period(self.when) if isinstance(self.when, str) else self.when
+
     def oversized_step(self) -> str:
         """Describe a cron step that exceeds its field, as in `0 */48 * * *`. Return "" if none does."""
         for text, (field, size) in zip(str(self.when).split(), _FIELDS.items(), strict=False):
@@ -114,6 +129,16 @@ class Timetable:
         return f"{SCHEDULES}{name}/{digest[:12]}"
 
 
+def serving_key(owner: str, page: int) -> str:
+    """Return the config key with part number `page`, from 0, of the schedules that a session's owner serves."""
+    return f"{SERVING}{owner}{_PAGE_MARK}{page}" if page else SERVING + owner
+
+
+def serving_owner(key: str) -> str:
+    """Return the owner whose schedules the config key `key` lists."""
+    return key.removeprefix(SERVING).partition(_PAGE_MARK)[0]
+
+
 def period_key(due: float) -> str:
     """Return the period key of the run at `due`, such as `2026-03-29T01:00:00+00:00`. Keys sort by time."""
     moment = datetime.fromtimestamp(round(due, 3), timezone.utc)
@@ -127,6 +152,13 @@ def _multiple(interval: float, t: float, ahead: int) -> float:
     if count * step / 1000 > t:
         count -= 1
     return (count + ahead) * step / 1000
+
+
+@lru_cache(maxsize=256)
+def _shortest_cron_period(expression: str) -> float:
+    start = datetime.fromtimestamp(_RECENT, timezone.utc)
+    gaps = (b - a for a, b in pairwise(islice(CronSim(expression, start), _PERIOD_SAMPLES)))
+    return min((gap.total_seconds() for gap in gaps), default=math.inf)
 
 
 def _cron_after(expression: str, start: datetime) -> float | None:

@@ -146,6 +146,8 @@ class Caller:
         self.job_names: dict[str, None] = {}
         #: The declared schedules by name: see `coord._features.jobs.schedule`.
         self.schedules: dict[str, Any] = {}
+        #: `unschedule` or `replace` has been used, so a stop may have to wait for a timetable's key to be deleted.
+        self.has_withdrawn_schedules = False
         #: The handles of shards that have a function, by name: see `coord._features.recipes.shards.handle`.
         self.shards: dict[str, Any] = {}
         #: The wrappers of background work, outermost first: see `coord._features.work`.
@@ -223,6 +225,13 @@ class Caller:
             self.starter.attach_soon()
         if served:
             self.serving.expect_start(self._check_started)
+
+    def cancel_at_start(self, act: Callable[[Loop], None]) -> None:
+        """Undo `when_started` for the functions that equal `act` and have not been called yet."""
+        for waiting in self._waiting_for_start.copy():
+            if waiting[0] == act:
+                with suppress(ValueError, IndexError):  # another thread is starting the coordinator
+                    self._waiting_for_start.remove(waiting)
 
     def _check_started(self) -> None:
         """Handle background work whose coordinator the application has neither started nor used."""

@@ -6,16 +6,17 @@ import math
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from enum import Enum, auto
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from coord._features.hold import Hold
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
-from coord._features.jobs.plan import SchedulePlan
-from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN
-from coord._features.jobs.rules import Trigger
+from coord._features.jobs.plan import SchedulePlan, StoredTimetable
+from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
+from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.work import Work, WorkCall
 from coord._platform.frameworks import is_due_for_recycling, recycling_postponed
@@ -24,10 +25,39 @@ from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavai
 
 _log = Log("coord.jobs")
 
-#: Seconds between the checks of a due time that is not done; and after a refusal, which may have cost a log entry.
-_POLL_SECONDS, _REFUSED_SECONDS = 1.0, 10.0
+#: Seconds before the next check after a refusal, which may have cost a log entry.
+_REFUSED_SECONDS = 10.0
+#: The shortest and the longest wait for a lock-delay. It counts in cluster time, and can be lifted without an event.
+_DELAY_SECONDS_MIN, _DELAY_SECONDS_MAX = 0.1, 30.0
 #: A process stops running a schedule while this many of its cancelled runs have not returned.
 STUCK_MAX = 3
+
+
+class Step(Enum):
+    """What a check does, after it has refreshed the timetable's key."""
+
+    #: Find out what the pending run waits for, but do not start it.
+    UPKEEP = auto()
+    #: Start the pending run, unless reads show that it cannot start.
+    CHECK = auto()
+    #: Take the job's lock without those reads, because no other worker is expected to compete.
+    START = auto()
+
+
+class Finding(NamedTuple):
+    """What a schedule waits for after a check."""
+
+    #: Seconds before the next check; None for a growing delay.
+    wait: float | None = 0.0
+    #: The job's lock has a holder.
+    is_locked: bool = False
+    #: The function was called, and the run did not succeed.
+    has_failed: bool = False
+    #: If the run is in a retry delay: the number of its attempts, and when the delay ends by this machine's clock.
+    tries: int = 0
+    retry_at: float = math.inf
+    #: The trigger needs nothing more from this process.
+    is_answered: bool = False
 
 
 class CheckOwner(Protocol):
@@ -37,119 +67,131 @@ class CheckOwner(Protocol):
     def may_run(self) -> bool: ...
     def is_unreported(self, problem: object) -> bool: ...
     def on_call(self, name: str, following: float) -> None: ...
-    def on_end(self, name: str) -> None: ...
+    def on_end(self, name: str, finding: Finding) -> None: ...
 
 
 class ScheduleCheck:
+    #: The value and the revision of the timetable's key. Set by `_check`.
+    _key: tuple[StoredTimetable, int]
+
     def __init__(
-        self, timer: CheckOwner, schedule: Schedule, plan: SchedulePlan, store: CoordinatorStore, stuck: set[object]
+        self,
+        timer: CheckOwner,
+        schedule: Schedule,
+        plan: SchedulePlan,
+        store: CoordinatorStore,
+        stuck: set[object],
+        step: Step,
+        trigger: Trigger | None,
     ) -> None:
         """Create a check. `stuck` has the schedule's checks whose run was cancelled but has not returned."""
-        self._timer, self._schedule, self._plan, self._store, self._stuck = timer, schedule, plan, store, stuck
-        self._loop, self._jobs = store.loop, schedule.caller.jobs
+        self._timer, self._schedule, self._store, self._stuck = timer, schedule, store, stuck
+        self.plan, self.step, self.trigger, self.started_at = plan, step, trigger, store.clock()
+        self._jobs = schedule.caller.jobs
         #: Undoes what keeps the process alive for the run.
         self._cleanup = ExitStack()
-        #: Acquired permanently by the first call of `_end`. The plan then belongs to the next check.
+        #: Acquired permanently by the first call of `_end`. The plan then belongs to the timer.
         self._ended = threading.Lock()
 
-    def work(self, trigger: Trigger | None) -> None:
+    def work(self) -> None:
         """Perform the check, and log its errors."""
-        name, timer = self._schedule.name, self._timer
-        seconds: float | None = _POLL_SECONDS
+        name, timer, finding = self._schedule.name, self._timer, Finding(wait=None)
         try:
+            self.plan.start(self._store.now())
             if timer.may_run:
-                self._check(trigger)
-                seconds = None if self._plan.pending() is None else _POLL_SECONDS
+                finding = self._check()
         except (Unavailable, OutcomeUnknown, QueueFull) as error:
             if timer.is_unreported(type(error)):
-                _log.warning("Schedules cannot run now, and will be retried every second: %s", error)
+                _log.warning("Schedules cannot run now, and will be retried: %s", error)
         except Exception as error:
-            seconds = _REFUSED_SECONDS
+            finding = Finding(_REFUSED_SECONDS)
             if timer.is_unreported((name, type(error))):
                 report = _log.error if isinstance(error, CoordError) else _log.exception
-                report("Schedule %r cannot run, and will be retried every %g s: %s", name, seconds, error)
+                report("Schedule %r cannot run, and will be retried every %g s: %s", name, _REFUSED_SECONDS, error)
         finally:
-            self._end(seconds)
+            self._end(finding)
             self._stuck.discard(self)
 
-    def _end(self, seconds: float | None) -> bool:
+    def _end(self, finding: Finding) -> bool:
         """Return the schedule to the timer. Return False if that has already happened."""
         if not self._ended.acquire(blocking=False):
             return False
         self._cleanup.close()
-        self._plan.wait(self._loop.wall_clock(), seconds)
-        self._timer.on_end(self._schedule.name)
+        self._timer.on_end(self._schedule.name, finding)
         return True
 
     def _on_cancel(self) -> None:
         """Let the schedule continue without this thread, which may never return."""
         self._stuck.add(self)
-        if not self._end(_POLL_SECONDS):
+        if not self._end(Finding(has_failed=True, is_answered=True)):
             self._stuck.discard(self)
 
-    def _check(self, trigger: Trigger | None) -> None:
-        """Refresh the stored timetable, and start the triggered or pending run if possible.
-
-        While waiting for another worker, a retry delay or a resume, a check performs only reads.
-        """
-        schedule, plan, store = self._schedule, self._plan, self._store
-        plan.start(store.now())
-        plan.accept(schedule.update_key(store, lambda stored: plan.refreshed(stored, schedule.was_replaced)))
-        if trigger is not None:
+    def _check(self) -> Finding:
+        """Refresh the stored timetable, and start the triggered or pending run if possible."""
+        schedule, plan, store = self._schedule, self.plan, self._store
+        self._key = schedule.update_key(store, lambda stored: plan.refreshed(stored, schedule.was_replaced))
+        plan.accept(self._key[0])
+        if self.trigger is not None:
             with suppress(Conflict):  # another worker has answered the trigger, or it was withdrawn
-                self._answer(trigger)
-        elif (due := plan.pending()) is not None:
-            self._check_due(due)
+                return self._answer(self.trigger)
+            return Finding(is_answered=True)
+        if (due := plan.pending()) is None:
+            return Finding()
+        run = schedule.new_run(due, store)
+        if self.step is not Step.START or plan.is_missed():
+            if (finding := self._find_obstacle(due, run)) is not None:
+                return finding
+            if self.step is Step.UPKEEP:
+                return Finding()
+        return self._run(due, run, plan.may_start) or self._find_obstacle(due, run) or Finding(wait=None)
 
-    def _answer(self, trigger: Trigger) -> None:
+    def _answer(self, trigger: Trigger) -> Finding:
         try:
             due, run = self._schedule.prepare_triggered_run(self._store, trigger)
         except (ValueError, OverflowError) as error:
             self._store.commit(trigger.answer(error=str(error)))
-            return
-        if not run.is_locked() and self._can_run():
-            self._run(due, run, lambda now: True)
-            if run.outcome == DONE:
-                self._store.commit(trigger.answer(key=run.key))
+            return Finding(is_answered=True)
+        if (finding := self._find_lock(run)) is not None:
+            return finding
+        if (finding := self._run(due, run, lambda now: True)) is None:
+            return self._find_lock(run) or Finding(wait=None)
+        if run.outcome == DONE:
+            self._store.commit(trigger.answer(key=run.key))
+        return finding._replace(is_answered=True, tries=0)
 
-    def _check_due(self, due: float) -> None:
-        schedule, plan = self._schedule, self._plan
-        run = schedule.new_run(due, self._store)
+    def _find_lock(self, run: JobInvocation) -> Finding | None:
+        """Return how to wait for the job's lock, or None if it is free."""
+        facts = self._schedule.caller.view.lock(run.lock_name)
+        if facts.holders:
+            return Finding(is_locked=True)
+        if delays := facts.delays_left(shared=False):
+            return Finding(min(max(*delays.values(), _DELAY_SECONDS_MIN), _DELAY_SECONDS_MAX))
+        return None
+
+    def _find_obstacle(self, due: float, run: JobInvocation) -> Finding | None:
+        """Return why the pending run cannot start, or None if it can. Only reads, unless the run is done."""
+        schedule, plan = self._schedule, self.plan
         # The lock first: a run records its end before it releases the lock.
-        is_locked, obstacle = run.is_locked(), run.obstacle()
+        locked, obstacle = self._find_lock(run), run.obstacle()
         if obstacle == DONE:
             schedule.complete(self._store, due, ran=False)
-            plan.finish()
-        elif is_locked:
-            return
-        elif obstacle == PAUSED:
-            if self._timer.is_unreported((schedule.name, PAUSED)):
-                _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", schedule.name)
-        elif obstacle == GIVEN_UP or plan.is_missed():
+        elif locked is not None:
+            return locked
+        elif obstacle == GIVEN_UP or (obstacle in (None, RESTING) and plan.is_missed()):
             reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
             _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
-            plan.finish()
-        elif obstacle is None and self._can_run():
-            self._run(due, run, plan.may_start)
+        elif obstacle is None:
+            return None
+        else:
+            # The timer's copy of the pauses and retry delays normally prevents further checks until they end.
+            tries, retry_at = run.retry_delay() if obstacle == RESTING else (0, math.inf)
+            return Finding(None, tries=tries, retry_at=retry_at)
+        plan.finish()
+        return Finding()
 
-    def _can_run(self) -> bool:
-        name, is_unreported = self._schedule.name, self._timer.is_unreported
-        if is_due_for_recycling():
-            return False
-        if len(self._stuck) >= STUCK_MAX:
-            if is_unreported((name, "stuck")):
-                _log.error(
-                    "Schedule %r cannot run in this process, because %d of its cancelled runs have not returned. Other "
-                    "workers may still run it. Restart this process, and add timeouts to the job's blocking calls.",
-                    *(name, STUCK_MAX),
-                )
-            return False
-        if not (can_run := self._schedule.can_run()) and is_unreported("event loop"):
-            _log.warning("Async schedules cannot run in this process. Use the coordinator on a running event loop.")
-        return can_run
-
-    def _run(self, due: float, run: JobInvocation, may_start: Callable[[float], bool]) -> None:
-        schedule, ending = self._schedule, "failed"
+    def _run(self, due: float, run: JobInvocation, may_start: Callable[[float], bool]) -> Finding | None:
+        """Take the job's lock and run the job. Return None if the run neither started nor was already done."""
+        schedule, store, ending = self._schedule, self._store, "failed"
 
         def report(error: BaseException) -> None:
             if not run.is_cancelled:
@@ -157,14 +199,20 @@ class ScheduleCheck:
 
         def call(hold: Hold) -> None:
             nonlocal ending
-            self._timer.on_call(schedule.name, schedule.timetable.after(self._store.now()) or math.inf)
+            self._timer.on_call(schedule.name, schedule.timetable.after(store.now()) or math.inf)
             ending = ""  # the call reports its own failure
             schedule.call(
                 due, hold, run, WorkCall(schedule.caller, Work("schedule", schedule.name), hold.check, report)
             )
             ending = "finished, but could not be recorded, and may be repeated"
 
-        run.on_cancel = self._on_cancel
+        def is_pending() -> bool:
+            return not self._ended.locked() and due == self.plan.pending()
+
+        def completion() -> Update | None:
+            return schedule.completion(store, *self._key, due, ran=is_pending())
+
+        run.on_cancel, run.with_success = self._on_cancel, completion
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
         except BaseException as error:
@@ -172,15 +220,24 @@ class ScheduleCheck:
                 raise
             if ending:
                 report(error)
-            return
-        if run.outcome in (RAN, DONE):
-            is_pending = not self._ended.locked() and due == self._plan.pending()
-            schedule.complete(self._store, due, ran=is_pending and run.outcome == RAN)
-            if is_pending and not self._ended.locked():
-                self._plan.finish()
+            tries, retry_at = 0, math.inf
+            with suppress(CoordError):  # the retry delay then ends with its key
+                if not self._ended.locked():
+                    tries, retry_at = run.retry_delay()
+            return Finding(has_failed=True, tries=tries, retry_at=retry_at)
+        finally:
+            run.with_success = None  # it refers to `run`
+        if run.outcome not in (RAN, DONE):
+            return None
+        if not run.is_success_extended:
+            schedule.complete(store, due, ran=is_pending() and run.outcome == RAN)
+        if is_pending():
+            self.plan.finish()
+        return Finding()
 
     def _is_allowed(self, may_start: Callable[[float], bool]) -> bool:
         # Without this, the last worker could stop before it has updated the timetable's key.
         self._cleanup.enter_context(self._jobs.awaited())
         self._cleanup.enter_context(recycling_postponed())
-        return not is_due_for_recycling() and self._timer.may_run and may_start(self._store.now())
+        is_declared = self._schedule.caller.schedules.get(self._schedule.name) is self._schedule
+        return is_declared and not is_due_for_recycling() and self._timer.may_run and may_start(self._store.now())

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._consensus.wire.job_summary import summarize
-from coord._consensus.wire.timetable import Timetable, period_key
+from coord._consensus.wire.schedule_summary import declared_in
+from coord._consensus.wire.timetable import SCHEDULES, SERVING, Timetable, period_key
 from coord._features.callables import Decorated
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
@@ -19,13 +21,15 @@ from coord._features.jobs.rules import Put, Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
-from coord.errors import Conflict, CoordError
+from coord.errors import ConfigurationError, Conflict, CoordError
 
 if TYPE_CHECKING:
+    from coord._client.loop import Loop
     from coord._features.calls.caller import Caller
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
     from coord._features.work import WorkCall
+    from coord._platform.threads import Task
 
 _log = Log("coord.jobs")
 
@@ -50,6 +54,8 @@ class Schedule:
         tz: str,
         grace: float | None,
         retry: float | None,
+        jitter: float = 0,
+        immediately: bool = False,
         **options: Any,
     ) -> None:
         """Validate the arguments. See `JobSettings` for the `options`."""
@@ -58,10 +64,28 @@ class Schedule:
         check_duration("grace", grace)
         options["zone"] = self.timetable.zone
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
+        #: The config key of the timetable, as the SERVING keys list it.
+        self.definition = self.path.removeprefix(SCHEDULES)
+        self._jitter = rules.Jitter(self.name, _check_jitter(jitter, self.timetable))
+        self._immediately = check_flag("immediately", immediately)
         options |= {"backoff": True} if retry is None else {"retry": retry}
         self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)
         if problem := self.timetable.oversized_step():
             _log.warning("Schedule %r may run more often than intended. %s", self.name, problem)
+
+    def new_plan(self) -> rules.SchedulePlan:
+        return rules.SchedulePlan(self.timetable, self.grace, self._jitter, immediately=self._immediately)
+
+    def has_same_times(self, other: Schedule) -> bool:
+        """Return whether the plan of this schedule is valid for `other` too."""
+        return (self.path, self.grace, self._jitter) == (other.path, other.grace, other._jitter)
+
+    def is_responsive(self, loop: Loop, on_response: Task) -> bool:
+        """Return whether a call of the function would start promptly. If not, post `on_response` once it would.
+
+        Runs on the loop's thread, after `can_run` has returned True.
+        """
+        return True
 
     def can_run(self) -> bool:
         """Return whether this process is able to call the function now."""
@@ -133,7 +157,22 @@ class Schedule:
 
         `ran` is true if this process's timer performed the run.
         """
-        self.update_key(store, lambda stored: rules.completed(self.timetable, stored, due, store.now(), ran=ran))
+        self.update_key(store, lambda stored: self._completed(stored, due, store.now(), ran))
+
+    def completion(
+        self, store: CoordinatorStore, stored: rules.StoredTimetable, revision: int, due: float, *, ran: bool
+    ) -> Update | None:
+        """Return the update that `complete` commits if the key still has the value `stored`, at `revision`."""
+        value = self._completed(stored, due, store.now(), ran)
+        return None if value is None or value == stored or not revision else self._update(store, value, revision)
+
+    def _completed(
+        self, stored: rules.StoredTimetable | None, due: float, now: float, ran: bool
+    ) -> rules.StoredTimetable | None:
+        return rules.completed(self.timetable, stored, due, now, ran=ran, jitter=self._jitter)
+
+    def _update(self, store: CoordinatorStore, value: rules.StoredTimetable, revision: int) -> Update:
+        return Update({self.path: revision}, [Put(self.path, value, rules.key_ttl(value, store.now()))])
 
     def was_replaced(self, stored: rules.StoredTimetable, due: float, now: float) -> bool:
         """Return whether the run at `due` must be skipped, because another timetable has run in its place."""
@@ -155,18 +194,48 @@ class Schedule:
         )
         return True
 
-    def update_key(self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]) -> T:
-        """Apply `change` to the stored timetable, and return the result. The key is written only if its value
-        changes."""
+    def update_key(self, store: CoordinatorStore, change: Callable[[rules.StoredTimetable | None], T]) -> tuple[T, int]:
+        """Apply `change` to the stored timetable. Return the result, and the key's revision or 0 if it was written.
+
+        The key is written only if its value changes.
+        """
         found, revision = store.read(self.path, False)
         while True:
             value = change(stored := rules.parse(found))
             try:
-                if value is not None and value != stored:
-                    ttl = rules.key_ttl(value, store.now())
-                    store.commit(Update({self.path: revision}, [Put(self.path, value, ttl)]))
-                return value
+                if value is None or value == stored:
+                    return value, revision
+                store.commit(self._update(store, value, revision))
+                return value, 0
             except Conflict:
                 conflicted, (found, revision) = revision, store.read(self.path, True)
                 if revision == conflicted:
                     raise  # No other write came first, so a retry cannot help.
+
+
+def forget_timetables(store: CoordinatorStore, schedules: Sequence[Schedule]) -> None:
+    """Delete the timetables' keys of those `schedules` that no live worker declares."""
+    # A worker that starts renews the key, so the revision protects a declaration that is not announced yet.
+    revisions = [(schedule, store.read(schedule.path, True)[1]) for schedule in schedules]
+    live = {definition for _, value in store.items(SERVING) for definition in declared_in(value)}
+    for schedule, revision in revisions:
+        if revision and schedule.definition not in live:
+            with suppress(Conflict):
+                store.delete(schedule.path, revision)
+
+
+def check_flag(what: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{what}={value!r:.100} is invalid. Pass True or False.")
+    return value
+
+
+def _check_jitter(jitter: object, timetable: Timetable) -> float:
+    if not isinstance(jitter, int | float) or isinstance(jitter, bool) or not 0 <= jitter < 1e9:
+        raise ConfigurationError(f"jitter={jitter!r:.100} is invalid. Pass a non-negative number of seconds.")
+    if jitter >= timetable.period_floor and jitter >= (period := timetable.shortest_period()):
+        raise ConfigurationError(
+            f"jitter={jitter!r} is too long, because when={timetable.when!r} can be due again after {period:g} s. Pass "
+            "a jitter that is shorter than that period."
+        )
+    return float(jitter)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -29,6 +30,7 @@ from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
+    Conflict,
     CoordError,
     LockLost,
     OutcomeUnknown,
@@ -86,6 +88,9 @@ class JobInvocation:
         self.coroutine: Callable[[], object] = lambda: None
         #: Called on another thread if the run is cancelled before its function has returned. Set it before `begin`.
         self.on_cancel: Callable[[], None] = lambda: None
+        #: Returns an update to commit together with the run's success, if that is possible; and whether it was.
+        self.with_success: Callable[[], rules.Update | None] | None = None
+        self.is_success_extended = False
         self._caller, self._pid = caller, os.getpid()
         self._store, self._period, self._time_limit = store, period, time_limit
         self._recorder = RunRecorder(store, period, history)
@@ -110,15 +115,10 @@ class JobInvocation:
             self.outcome = DONE
         return done
 
-    def is_locked(self) -> bool:
-        """Return whether the job's lock has a holder or a lock-delay."""
-        facts = self._caller.view.lock(self.lock_name)
-        return bool(facts.holders or facts.delays_left(shared=False))
-
     def obstacle(self) -> str | None:
         """Return the reason why `begin` would not start the run, or None.
 
-        This method takes no lock and writes nothing, so many workers can poll it.
+        This method takes no lock and writes nothing, so many workers can call it.
         """
         store, period = self._store, self._period
         stored = store.read(period.path, False)
@@ -128,6 +128,10 @@ class JobInvocation:
             # The last attempt may be in progress. A run records its end before it releases the lock.
             return None if store.holder(period.name) or store.read(period.path, True) != stored else GIVEN_UP
         return reason
+
+    def retry_delay(self) -> tuple[int, float]:
+        """Return the number of attempts, and when their retry delay ends by this machine's clock, or infinity."""
+        return rules.retry_delay(self._period, self._store.read, self._store.host)
 
     def grace(self) -> float:
         """Return how many more seconds to wait after the job's lock was refused.
@@ -346,6 +350,11 @@ class JobInvocation:
 
     def _record_end(self, failure: rules.Failure | None, now: float) -> None:
         self._hold.check()
+        if failure is None and self.with_success is not None and (extra := self.with_success()) is not None:
+            with suppress(Conflict, QuotaExceeded):
+                self._recorder.end(None, now, extra=extra)
+                self.is_success_extended = True
+                return
         self._recorder.end(failure, now)
 
     def _release(self) -> None:

@@ -19,7 +19,7 @@ from coord._consensus.wire.schedule_summary import (
     read_schedule,
     summarize_schedules,
 )
-from coord._consensus.wire.timetable import SCHEDULES, SERVING
+from coord._consensus.wire.timetable import SCHEDULES, SERVING, serving_owner
 from coord._features.jobs.attempts import Attempt, attempts_in
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._features.jobs.store import JobStore
@@ -109,7 +109,7 @@ def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
     """
     workers = defaultdict(list)
     for path, value in store.items(SERVING):
-        for definition in declared_in(value) if path != SERVING + without else ():
+        for definition in declared_in(value) if serving_owner(path) != without else ():
             workers[definition.rpartition("/")[0]].append(shown(path.removeprefix(SERVING)))
     return dict(workers)
 

@@ -5,10 +5,10 @@ This module does no I/O and reads no clock. All times are Unix timestamps from t
 
 from __future__ import annotations
 
+import hashlib
 import math
-import random
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.records import KEEP_SECONDS
@@ -18,14 +18,34 @@ RENEW_SECONDS = 21_600.0
 _DAY = 86_400.0
 #: The config map accepts no TTL of a billion seconds or more.
 _TTL_MAX = 9e8
-#: A process waits up to this long after a due time, so that most workers find the run started and skip the lock.
-JITTER_SECONDS = 0.25
+#: The seconds for which the first backup waits for the preferred worker, unless the period or `grace` is short.
+_STEP_SECONDS, _STEP_SECONDS_MIN = 1.0, 0.05
+#: Each further backup waits this many times as long, so the number of workers that check a run grows only slowly.
+_BACKUP_FACTOR, _RANK_MAX = 3.0, 30
 #: If the timetable's key is deleted or replaced while a process is running, a due time of this age still runs.
 _RECENT_SECONDS = 60.0
 _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
 
-#: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`.
+#: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`. If the run for
+#: `next` is meant to start later, `start` has that time. `first` is the due time that ran because of `immediately`.
 StoredTimetable = dict[str, Any]
+
+
+class Jitter(NamedTuple):
+    """Delays the runs of the job `name` by less than `seconds`. All processes compute the same delays."""
+
+    name: str = ""
+    seconds: float = 0.0
+
+    def start(self, due: float, following: float | None) -> float:
+        """Return when the run for `due` starts. That is before `following`, even if a clock change shortens a day."""
+        if not self.seconds or math.isinf(due):
+            return due
+        digest = hashlib.blake2b(f"{self.name} {due:.3f}".encode(), digest_size=4).digest()
+        return due + int.from_bytes(digest, "big") / 2**32 * min(self.seconds, (following or math.inf) - due)
+
+
+_NO_JITTER = Jitter()
 
 
 def keep_seconds(timetable: Timetable) -> float:
@@ -52,14 +72,26 @@ def parse(value: object) -> StoredTimetable | None:
     return value if all(isinstance(time, int | float) and 0 <= time < 1e11 for time in times) else None
 
 
-def next_fields(timetable: Timetable, due: float | None) -> StoredTimetable:
-    """Return the `next` and `following` fields for `due`. Both are stored so that readers need no time zone
+def next_fields(timetable: Timetable, due: float | None, jitter: Jitter = _NO_JITTER) -> StoredTimetable:
+    """Return the fields that describe the next run, at `due`. They are stored so that readers need no time zone
     database."""
-    return {"next": due, "following": None if due is None else timetable.after(due)}
+    following = None if due is None else timetable.after(due)
+    start = {"start": jitter.start(due, following)} if jitter.seconds and due is not None else {}
+    return {"next": due, "following": following, **start}
+
+
+def _with_next(stored: StoredTimetable, timetable: Timetable, due: float | None, jitter: Jitter) -> StoredTimetable:
+    return {field: stored[field] for field in stored if field != "start"} | next_fields(timetable, due, jitter)
 
 
 def completed(
-    timetable: Timetable, stored: StoredTimetable | None, due: float, now: float, *, ran: bool
+    timetable: Timetable,
+    stored: StoredTimetable | None,
+    due: float,
+    now: float,
+    *,
+    ran: bool,
+    jitter: Jitter = _NO_JITTER,
 ) -> StoredTimetable | None:
     """Return the new value of the stored timetable after a run has completed. `due` is the run's due time.
 
@@ -68,10 +100,9 @@ def completed(
     if stored is None or stored["next"] is None:
         return stored
     # Only a host whose clock is ahead writes a `next` beyond the first due time from now. It would silence the alert.
-    ahead = ran and stored["next"] > (timetable.after(now) or math.inf)
-    if stored["next"] > due and not ahead:
+    if stored["next"] > due and not (ran and stored["next"] > (timetable.after(now) or math.inf)):
         return stored
-    return {**stored, **next_fields(timetable, timetable.after(due))}
+    return _with_next(stored, timetable, timetable.after(due), jitter)
 
 
 def is_replaced(stored: StoredTimetable, others: Iterable[StoredTimetable | None], due: float, now: float) -> bool:
@@ -88,17 +119,23 @@ def is_replaced(stored: StoredTimetable, others: Iterable[StoredTimetable | None
 class SchedulePlan:
     """The state of one schedule in one process, while the coordinator is running.
 
-    When `is_waiting` is false, the timer runs a check. It calls `start`, then `refreshed` and `accept` for the
-    timetable's key, then `pending`, optionally runs the job and calls `finish`, and finally calls `wait`.
+    A check calls `start`, then `refreshed` and `accept` for the timetable's key, then `pending`, and optionally runs
+    the job and calls `finish`. Between checks, the timer calls `advance`.
     """
 
-    def __init__(self, timetable: Timetable, grace: float | None, seed: str) -> None:
-        """Create a plan. `seed` determines the jitter, and differs between processes and between schedules."""
-        self._timetable, self._grace, self._seed = timetable, grace, seed
-        #: When the next check is due.
-        self.wake_at = -math.inf
-        #: When the last check started. The newest due time then, and the first one after it.
-        self._now, self._due, self._following = -math.inf, math.inf, math.inf
+    def __init__(
+        self, timetable: Timetable, grace: float | None, jitter: Jitter = _NO_JITTER, *, immediately: bool = False
+    ) -> None:
+        self._timetable, self._grace, self._jitter, self._immediately = timetable, grace, jitter, immediately
+        #: When the last check started.
+        self._now = -math.inf
+        #: The newest due time whose start has come, and the first one after it. Jitter delays their starts.
+        self._due = self._following = self.due_start = self.next_start = math.inf
+        #: The due time to which neither `grace` nor the jitter applies.
+        self._first: object = None
+        window = min(grace or math.inf, timetable.period_floor - jitter.seconds)
+        #: The delay of the first backup. It must leave time to start the run.
+        self.step = max(min(_STEP_SECONDS, window / 2), min(_STEP_SECONDS_MIN, (grace or math.inf) / 2))
         #: The due time that needs nothing more from this process. This is not a high-water mark, which would block all
         #: runs after the clock has been ahead.
         self._finished = -math.inf
@@ -108,20 +145,35 @@ class SchedulePlan:
         #: When this process last made sure that the key is renewed.
         self._renewed: float | None = None
 
-    def is_waiting(self, now: float) -> bool:
-        """Return whether it is too early for the next check.
+    def upkeep_at(self, now: float) -> float:
+        """Return when a check is needed even if no run is pending, as after a start or after the clock was set back."""
+        return -math.inf if self._renewed is None or now < self._now else self._renewed + RENEW_SECONDS
 
-        Returns False if the clock was set back to before the last check.
-        """
-        return self._now <= now < self.wake_at
+    def delay(self, rank: int) -> float:
+        """Return how many seconds the worker with this rank waits for the workers before it to start a run."""
+        return self.step * _BACKUP_FACTOR ** (min(rank, _RANK_MAX) - 1) if rank else 0.0
 
     def start(self, now: float) -> None:
         """Start a check at the time `now`."""
         self._now = now
-        if not self._due <= now < self._following:
-            due, following = self._timetable.latest(now), self._timetable.after(now)
-            self._due = -math.inf if due is None else due
-            self._following = math.inf if following is None else following
+        self.advance(now)
+
+    def advance(self, now: float) -> None:
+        """Move to the newest due time whose run may start at the time `now`."""
+        if self.next_start <= now:
+            self._move_to(self._following)  # for a cron expression, this is much faster than `latest`
+        if not self.due_start <= now < self.next_start:
+            self._move_to(self._timetable.latest(now))
+            if now < self.due_start:
+                self._move_to(self._timetable.latest(self._due - 0.001))
+
+    def _move_to(self, due: float | None) -> None:
+        after = self._timetable.after
+        following = after(self._now if due is None else due)
+        self._due, self._following = -math.inf if due is None else due, math.inf if following is None else following
+        self.due_start = self._due if due == self._first else self._jitter.start(self._due, following)
+        is_delayed = self._jitter.seconds and following is not None and following != self._first
+        self.next_start = self._jitter.start(self._following, after(self._following)) if is_delayed else self._following
 
     def refreshed(
         self, stored: StoredTimetable | None, was_replaced: Callable[[StoredTimetable, float, float], bool]
@@ -130,16 +182,21 @@ class SchedulePlan:
 
         `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
         """
-        timetable, now, since = self._timetable, self._now, self._since_for(stored)
+        timetable, now, since, jitter = self._timetable, self._now, self._since_for(stored), self._jitter
         if stored is None:
-            first = next_fields(timetable, timetable.after(since))
-            return {"when": timetable.when, "tz": timetable.tz, "since": since, **first, "renewed": now}
+            created = {"when": timetable.when, "tz": timetable.tz, "since": since, "renewed": now}
+            if self._immediately and self._renewed is None and (first := timetable.latest(now)):
+                return created | next_fields(timetable, first) | {"since": first - 0.001, "first": first, "start": now}
+            return created | next_fields(timetable, timetable.after(since), jitter)
         if since < self._due <= stored["since"]:
-            stored = {**stored, "since": since, **next_fields(timetable, self._due)}
-        is_catching_up = self._renewed is None and (stored["next"] or math.inf) <= self._due < now - _RECENT_SECONDS
-        if is_catching_up and was_replaced(stored, self._due, now):
-            # A rollback. The job has not missed a run, so this timetable counts as new.
-            stored = {**stored, "since": now, **next_fields(timetable, timetable.after(now))}
+            stored = _with_next(stored | {"since": since}, timetable, self._due, jitter)
+        if self._renewed is None and stored["next"] != stored.get("first", -1):
+            is_catching_up = (stored["next"] or math.inf) <= self._due and self.due_start < now - _RECENT_SECONDS
+            if is_catching_up and was_replaced(stored, self._due, now):
+                # A rollback. The job has not missed a run, so this timetable counts as new.
+                stored = _with_next(stored | {"since": now}, timetable, timetable.after(now), jitter)
+            elif jitter.seconds or "start" in stored:  # a deployment may have changed the jitter
+                stored = _with_next(stored, timetable, stored["next"], jitter)
         # A start always renews the key, because the alert follows the timetable that was renewed last.
         if self._renewed is None or (self._is_renewal_due() and not self._renewed < stored["renewed"] <= now):
             stored = {**stored, "renewed": now}
@@ -150,6 +207,9 @@ class SchedulePlan:
         self._since, self._stored_since = self._since_for(stored), stored["since"]
         if self._is_renewal_due():
             self._renewed = self._now
+        if (first := stored.get("first")) != self._first:
+            self._first, self.due_start, self.next_start = first, math.inf, math.inf
+            self.advance(self._now)
         # The key outlives a record that another timetable of the same job has superseded.
         if self._due <= self._since or stored["next"] == self._following:
             self.finish()
@@ -163,7 +223,8 @@ class SchedulePlan:
 
     def may_start(self, now: float) -> bool:
         """Return whether a run for the pending due time may start at the time `now`."""
-        return self._due <= now < self._following and (self._grace is None or now <= self._due + self._grace)
+        is_in_grace = self._grace is None or self._due == self._first or now <= self.due_start + self._grace
+        return self.due_start <= now < self.next_start and is_in_grace
 
     def is_missed(self) -> bool:
         """Return whether the grace period of the pending run was already over when this check started."""
@@ -172,17 +233,6 @@ class SchedulePlan:
     def finish(self) -> None:
         """Record that this process has nothing more to do for the pending due time."""
         self._finished = self._due
-
-    def wait(self, now: float, seconds: float | None = None) -> None:
-        """End the current check, and schedule the next check.
-
-        The next check happens at the next due time. It happens earlier if `seconds` elapse first or, without `seconds`,
-        if the timetable's key must be renewed first.
-        """
-        other = (self._renewed or now) + RENEW_SECONDS if seconds is None else now + seconds
-        longest = min(JITTER_SECONDS, (self._grace or math.inf) / 4)
-        jitter = random.Random(f"{self._seed} {self._following}").uniform(0, longest)
-        self.wake_at = min(self._following + jitter, other)
 
     def _is_renewal_due(self) -> bool:
         return self._renewed is None or not self._renewed <= self._now < self._renewed + RENEW_SECONDS
@@ -198,4 +248,7 @@ class SchedulePlan:
             return float(stored["since"])
         if stored is not None and stored["since"] == self._stored_since:
             return min(self._since, now)
-        return min(now, max(self._since, self._finished, now - _RECENT_SECONDS))
+        recent = now - _RECENT_SECONDS
+        if self.due_start > recent:  # jitter may have delayed the start of an older due time
+            recent = min(recent, self._due - 0.001)
+        return min(now, max(self._since, self._finished, recent))

@@ -1,92 +1,274 @@
-"""Makes a serving process visible to the group, and receives the triggers for its schedules."""
+"""Announces the schedules that a process serves, and follows the config keys that its timer waits for.
+
+All code in this module runs on the loop's thread.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import math
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count
 from typing import Any
 
 from coord._client.loop import Loop
 from coord._client.proposals import Maker
 from coord._client.view import PrefixCopy
 from coord._consensus.machine import commands
+from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value, encode_value
-from coord._consensus.wire.timetable import SCHEDULES, SERVING
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.schedule_summary import declared_in
+from coord._consensus.wire.timetable import serving_key, serving_owner
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
-from coord._features.jobs.rules import Trigger
-from coord._features.jobs.triggers import TRIGGERS, read_trigger
 from coord._platform.logs import Log
 from coord._platform.threads import Task
-from coord.errors import AuthenticationError, CoordError, OutcomeUnknown, QueueFull, Unavailable, UnstorableValue
+from coord.errors import AuthenticationError, CoordError, QuotaExceeded, UnstorableValue
 
 _log = Log("coord.jobs")
 
-#: Seconds before a request is repeated after a transient error, and after a rejection.
-_RETRY_SECONDS, _REJECTED_SECONDS = 1.0, 600.0
+#: Seconds before a failed request is first repeated, and the most that this delay grows to.
+_RETRY_SECONDS, _RETRY_SECONDS_MAX = 1.0, 60.0
+#: Seconds before a request is repeated after it was denied.
+_DENIED_SECONDS = 600.0
+#: The bytes of definitions in one SERVING key. Every worker receives a whole key when one definition in it changes.
+_PAGE_BYTES = 8192
+#: Bytes that a definition needs besides its text: its encoding, and its position in the list of declined schedules.
+_OVERHEAD_BYTES = 16
+_MASK, _ODD = 2**64 - 1, 0x9E3779B97F4A7C15
 
 
-class Presence:
-    """Used only on the loop's thread. Elections and shards are visible without it."""
+class _Backoff:
+    """When a request may next be sent."""
 
-    def __init__(self, caller: Caller, loop: Loop, on_trigger: Task) -> None:
-        self._caller, self._loop, self._jobs, self._on_trigger = caller, loop, caller.jobs, on_trigger
-        #: The session and the number of schedules in this process's `SERVING` key.
-        self._announced: tuple[int, int] | None = None
+    def __init__(self) -> None:
+        self.until, self._seconds = -math.inf, 0.0
+
+    def failed(self, error: CoordError, now: float) -> None:
+        self._seconds = min(max(2 * self._seconds, _RETRY_SECONDS), _RETRY_SECONDS_MAX)
+        self.until = now + (_DENIED_SECONDS if isinstance(error, AuthenticationError) else self._seconds)
+
+
+class Followed:
+    """A local copy of the keys under one prefix. It is empty while it loads, or if the subscription is refused."""
+
+    def __init__(self, caller: Caller, loop: Loop, prefix: str, changed: Task, loss: str) -> None:
+        """Create the copy without subscribing. `loss` describes the consequence of a missing permission."""
+        self._caller, self._loop, self._prefix, self._changed, self._loss = caller, loop, prefix, changed, loss
         self._copy: PrefixCopy | None = None
-        #: When the key may next be written, and when the triggers may next be subscribed to.
-        self._announce_at = self._follow_at = -math.inf
-        #: One unanswered trigger per job name.
-        self.triggers: dict[str, Trigger] = {}
+        self._backoff = _Backoff()
+        self._is_open = False
 
-    def update(self, paths: Collection[str]) -> None:
-        """Publish the config keys of the schedules that this process serves. Call this periodically."""
-        now = self._loop.clock()
-        wanted = (self._loop.engine.numbering.session, len(paths)) if paths else None
-        if wanted and now >= self._follow_at:
+    def subscribe(self) -> None:
+        """Subscribe, unless the subscription exists or has failed recently."""
+        if not self._is_open and self._loop.clock() >= self._backoff.until:
             if self._copy is not None:
                 self._copy.close()
-            self._follow_at, self._copy = math.inf, None
-            self._copy = self._caller.view.follow(TRIGGERS, self._read_triggers, self._on_follow_end)
-            self._read_triggers()
-        if wanted != self._announced and now >= self._announce_at:
-            self._announce(wanted, sorted(path.removeprefix(SCHEDULES) for path in paths))
+            self._is_open, self._copy = True, None
+            self._copy = self._caller.view.follow(self._prefix, self._on_change, self._on_end)
+            self._changed()
 
-    def _announce(self, wanted: tuple[int, int] | None, definitions: list[str]) -> None:
-        loop, key = self._loop, SERVING + self._caller.owner
+    def get(self, key: str) -> KeyRecord | None:
+        store = self._copy.store if self._is_open and self._copy is not None else None
+        return None if store is None else store.get(key)
+
+    def items(self) -> list[tuple[str, KeyRecord]]:
+        store = self._copy.store if self._is_open and self._copy is not None else None
+        return [] if store is None else store.range(self._prefix)[1]
+
+    def _on_change(self) -> None:
+        self._backoff = _Backoff()
+        self._changed()
+
+    def _on_end(self, error: CoordError) -> None:
+        self._is_open = False
+        self._backoff.failed(error, self._loop.clock())
+        if isinstance(error, AuthenticationError):
+            _log.warning("%s, because %s may not read %s: %s", self._loss, self._loop.name, self._prefix, error)
+        self._changed()
+
+
+def value_of(record: KeyRecord | None) -> object:
+    """Return the value of a followed key, or None if it is absent or malformed. Any writer can put values there."""
+    try:
+        return None if record is None else decode_value(record.value)
+    except UnstorableValue:
+        return None
+
+
+class Announcer:
+    """Keeps this process's SERVING keys up to date, with one write in flight at a time.
+
+    A definition stays in the key to which it was first added, so readers never miss it while other keys change.
+    """
+
+    def __init__(
+        self, caller: Caller, loop: Loop, wanted: Callable[[], Mapping[str, bool]], settled: Callable[[], None]
+    ) -> None:
+        """Create the announcer.
+
+        wanted: returns the definitions to announce, each with whether this process declines to be preferred for it.
+        settled: called when the keys have become up to date.
+        """
+        self._caller, self._loop, self._wanted, self._settled = caller, loop, wanted, settled
+        self._page_bytes = min(_PAGE_BYTES, caller.options.max_value_bytes // 2)
+        #: The definitions in each key, by the key's number.
+        self._pages: list[list[str]] = []
+        #: The value that each key should have, and the one that it has, which is None if it is unknown.
+        self._values: dict[int, list[Any]] = {}
+        self._written: dict[int, list[Any] | None] = {}
+        self._session = 0
+        self._backoff = _Backoff()
+        self._is_stale = self._in_flight = self._has_warned = self._is_denied = False
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the keys are up to date, or may not be written."""
+        return self._is_denied or (not self._is_stale and self._values == self._written)
+
+    def invalidate(self) -> None:
+        """Record that the result of `wanted` has changed."""
+        self._is_stale = True
+
+    def update(self) -> None:
+        """Send the next write, if one is needed. Call this periodically, because a new session has no keys."""
+        if self._in_flight or self._loop.clock() < self._backoff.until:
+            return
+        if (session := self._loop.engine.numbering.session) != self._session:
+            self._session, self._written = session, dict.fromkeys(self._written)
+        if self._is_stale:
+            self._is_stale, self._values = False, dict(self._paginate(self._wanted()))
+        elif self._values == self._written:
+            return
+        for number in self._values | self._written:
+            if self._values.get(number, []) != self._written.get(number, []):
+                self._write(number, self._values.get(number))
+                return
+        self._settled()
+
+    def _paginate(self, wanted: Mapping[str, bool]) -> Iterator[tuple[int, list[Any]]]:
+        pages = self._pages = [[one for one in page if one in wanted] for page in self._pages]
+        placed = {one for page in pages for one in page}
+        unplaced = [one for one in reversed(list(wanted)) if one not in placed]
+        for number in count():
+            if number == len(pages):
+                if not unplaced:
+                    return
+                pages.append([])
+            page = pages[number]
+            room = self._page_bytes - sum(map(_size, page)) if unplaced else 0
+            while unplaced and ((room := room - _size(unplaced[-1])) >= 0 or not page):
+                page.append(unplaced.pop())
+            if page:
+                # Readers of 0.3.0 skip items that are not strings.
+                declined = [place for place, one in enumerate(page) if wanted[one]]
+                yield number, [*page, {"declined": declined}] if declined else [*page]
+
+    def _write(self, number: int, value: list[Any] | None) -> None:
+        loop, key = self._loop, serving_key(self._caller.owner, number)
 
         def done(reply: Any) -> None:
+            self._in_flight = self._is_denied = False
             try:
                 if isinstance(reply, CoordError):
                     raise reply
                 outcome(reply, self._caller.view.config)
-                self._announced, self._announce_at = wanted, -math.inf
             except CoordError as error:
-                is_transient = isinstance(error, Unavailable | OutcomeUnknown | QueueFull)
-                self._announce_at = loop.clock() + (_RETRY_SECONDS if is_transient else _REJECTED_SECONDS)
-                if not is_transient and loop.running and not self._jobs.stopping:
-                    _log.warning("Other processes cannot see that %s runs schedules: %s", loop.name, error)
+                self._on_error(error, number)
+                return
+            self._written[number], self._backoff = value, _Backoff()
+            if value is None:
+                del self._written[number]
+            loop.post(self._settled if self.is_settled else self.update)
 
-        self._announce_at = math.inf
-        maker: Maker = commands.put if wanted else commands.delete
+        self._written[number] = None
+        maker: Maker = commands.delete if value is None else commands.put
         try:
-            if not loop.engine.submit(maker, (key, encode_value(definitions), True) if wanted else (key,), done):
-                self._announce_at = -math.inf
+            self._in_flight = True
+            if not loop.engine.submit(maker, (key,) if value is None else (key, encode_value(value), True), done):
+                self._in_flight = False
         except CoordError as error:
             done(error)
 
-    def _read_triggers(self) -> None:
-        store, self.triggers = None if self._copy is None else self._copy.store, {}
-        for path, record in () if store is None else store.range(TRIGGERS)[1]:
-            with suppress(UnstorableValue):  # any writer can put values here
-                if (trigger := read_trigger(path, decode_value(record.value), record.revision)) is not None:
-                    self.triggers[path.removeprefix(TRIGGERS).rpartition("/")[0]] = trigger
-        if self.triggers:
-            self._on_trigger()
+    def _on_error(self, error: CoordError, number: int) -> None:
+        if isinstance(error, QuotaExceeded) and "max_value_bytes" in str(error) and len(self._pages[number]) > 1:
+            # The leader's limit applies, and may be lower than this process's option.
+            self._page_bytes, self._pages, self._is_stale = self._page_bytes // 2, [], True
+            self._loop.post(self.update)
+            return
+        self._backoff.failed(error, self._loop.clock())
+        self._is_denied = isinstance(error, AuthenticationError)
+        is_lasting = self._is_denied or isinstance(error, QuotaExceeded)
+        if is_lasting and not self._has_warned and not self._caller.jobs.stopping:
+            self._has_warned = True
+            _log.warning("Other processes cannot see that %s runs schedules: %s", self._loop.name, error)
 
-    def _on_follow_end(self, error: CoordError) -> None:
-        is_rejected, self.triggers = isinstance(error, AuthenticationError), {}
-        self._follow_at = self._loop.clock() + (_REJECTED_SECONDS if is_rejected else _RETRY_SECONDS)
-        if is_rejected:
-            _log.warning("`coord job run` cannot reach %s: %s", self._loop.name, error)
+
+def _size(definition: str) -> int:
+    return len(definition.encode()) + _OVERHEAD_BYTES
+
+
+class Roster:
+    """The other live workers and their schedules. A definition is a timetable's key without the prefix SCHEDULES."""
+
+    def __init__(self, owner: str) -> None:
+        self._owner, self._seed = owner, _hash(owner)
+        #: By encoded value, because the workers of one release have equal values: the definitions that the value
+        #: declares, and those of them that it does not decline.
+        self._decoded: dict[bytes, tuple[frozenset[str], frozenset[str]]] = {}
+        #: The hashes of the owners that have each value, by owner.
+        self._owners: dict[bytes, dict[str, int]] = {}
+        self._ranks: dict[str, tuple[int, int]] = {}
+
+    def load(self, items: list[tuple[str, KeyRecord]]) -> None:
+        """Replace the roster with the SERVING keys `items`."""
+        known, self._decoded, self._owners, self._ranks = self._decoded, {}, {}, {}
+        for key, record in items:
+            if (owner := serving_owner(key)) != self._owner:
+                if record.value not in self._decoded:
+                    self._decoded[record.value] = known.get(record.value) or _read_page(value_of(record))
+                self._owners.setdefault(record.value, {})[owner] = _hash(owner)
+
+    def rank(self, definition: str) -> tuple[int, int]:
+        """Return this worker's rank for a schedule, from 0, and the number of candidates including this worker.
+
+        This is rendezvous hashing: a worker that joins or leaves does not change the order of the others.
+        """
+        if (found := self._ranks.get(definition)) is None:
+            key = _hash(definition)
+            pages = (self._owners[value] for value, (_, able) in self._decoded.items() if definition in able)
+            others, own = {seed for owners in pages for seed in owners.values()}, _score(key, self._seed)
+            found = self._ranks[definition] = sum(_score(key, seed) > own for seed in others), len(others) + 1
+        return found
+
+    def forget(self, definition: str) -> None:
+        self._ranks.pop(definition, None)
+
+    def differing(self, own: Mapping[str, str]) -> dict[str, set[str]]:
+        """Return the workers that declare another timetable, by job name. `own` has this worker's definitions."""
+        found: dict[str, set[str]] = {}
+        same = set(own.values())
+        for value, (declared, _) in self._decoded.items():
+            for definition in declared - same:
+                if (name := definition.rpartition("/")[0]) in own:
+                    found.setdefault(name, set()).update(map(shown, self._owners[value]))
+        return found
+
+
+def _read_page(value: object) -> tuple[frozenset[str], frozenset[str]]:
+    declared = declared_in(value)
+    last = value[-1] if isinstance(value, list) and value else None
+    places = last.get("declined") if isinstance(last, dict) else None
+    declined = {place for place in places if isinstance(place, int)} if isinstance(places, list) else ()
+    return frozenset(declared), frozenset(one for place, one in enumerate(declared) if place not in declined)
+
+
+def _hash(text: str) -> int:
+    """Return a hash that is the same in every process."""
+    return int.from_bytes(hashlib.blake2b(text.encode(errors="replace"), digest_size=8).digest(), "big")
+
+
+def _score(key: int, seed: int) -> int:
+    mixed = (key ^ seed) * _ODD & _MASK
+    return (mixed ^ mixed >> 32) * _ODD & _MASK

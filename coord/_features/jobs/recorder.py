@@ -60,11 +60,18 @@ class RunRecorder:
         self.record = start.record
         return RAN
 
-    def end(self, failure: rules.Failure | None, now: float, revision: int | None = None) -> None:
-        """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent without `revision`."""
+    def end(
+        self, failure: rules.Failure | None, now: float, revision: int | None = None, extra: rules.Update | None = None
+    ) -> None:
+        """Record that the run ended at the time `now`. Needs the job's lock, and is idempotent without `revision`.
+
+        `extra` is committed in the same transaction.
+        """
         update = rules.end(self._period, self._store.read, self.record, failure, now)
         if revision is not None:
             update.revisions[self._period.path] = revision
+        if extra is not None:
+            update = update._replace(revisions=update.revisions | extra.revisions, puts=update.puts + extra.puts)
         self._store.commit(update, fenced=True)
 
     def _check(self) -> rules.Check:

@@ -6,6 +6,7 @@ its own and reads no clock.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -277,6 +278,18 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
     newest, _ = read(NEWEST + period.name, False)
     puts.append(Put(period.path, ended, None if newest == period.key else period.ttl))
     return Update({}, puts)
+
+
+def retry_delay(period: Period, read: Read, host: str | None) -> tuple[int, float]:
+    """Return the period's number of attempts, and when their retry delay ends by the clock of `host`.
+
+    That time is infinity if only the expiry of the delay's key ends it.
+    """
+    record, _ = _read_record(period, read, linearizable=False)
+    ended, retry = number_in(record.get("ended")), number_in(record.get("retry", period.retry))
+    if record.get("state") != FAILED or ended is None or retry is None or not _is_written_on(host, record):
+        return _tries(record), math.inf
+    return _tries(record), ended + retry
 
 
 def is_period(entry: Entry) -> bool:

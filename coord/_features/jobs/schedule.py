@@ -6,15 +6,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._features.callables import Decorated
-from coord._features.jobs.definition import Schedule
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.jobs.definition import Schedule, check_flag
 from coord._features.jobs.once import Job, execute
 from coord._features.jobs.records import JobRun
-from coord._features.jobs.timer import start
+from coord._features.jobs.timer import refresh
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 
@@ -28,10 +30,14 @@ T = TypeVar("T")
 
 #: The parameters that a scheduled function may ask for.
 INJECTED = "due", "hold"
+_ACTIVITY = "schedules"
 
 
-def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Callable[[Callable[..., T]], Job[T]]:
+def schedule(
+    caller: Caller, name: str, when: str | float, *, replace: bool = False, **options: Any
+) -> Callable[[Callable[..., T]], Job[T]]:
     """Implement `Coordinator.schedule`."""
+    check_flag("replace", replace)
     declared = Schedule(caller, name, when, **options)
 
     def decorate(fn: Callable[..., T]) -> Job[T]:
@@ -49,13 +55,13 @@ def schedule(caller: Caller, name: str, when: str | float, **options: Any) -> Ca
             return run(*arguments, **keywords).result
 
         decorated: Job[T] = function.wrap(call, run, **declared.job.controls.methods())
-        declare(declared, function, decorated)
+        declare(declared, function, decorated, replace)
         return decorated
 
     return decorate
 
 
-def declare(declared: Schedule, function: Decorated, job: object) -> None:
+def declare(declared: Schedule, function: Decorated, job: object, replace: bool) -> None:
     """Register `function` with the timer. It stays scheduled after each restart and in forked children.
 
     `job` is the decorator's result, which has inherited the attributes of the function.
@@ -68,12 +74,13 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
             "for its other parameters, or pass a functools.partial or a bound method."
         ) from error
     schedules = declared.caller.schedules
-    other = schedules.get(declared.name)
+    other = None if replace else schedules.get(declared.name)
     # The same code may run twice, as in an application factory, or in a script that is also imported.
     if other is not None and (other.path, other.function.label) != (declared.path, function.label):
         raise ConfigurationError(
             f"Schedule {declared.name!r} is declared twice. It already runs {other.function.label} with "
-            f"when={other.timetable.when!r} and tz={other.timetable.tz!r}. Give each schedule its own name."
+            f"when={other.timetable.when!r} and tz={other.timetable.tz!r}. Give each schedule its own name, or pass "
+            "replace=True."
         )
     if inner := vars(job).get("_schedule_name"):
         # The inner job would find its own due time done, and the outer one would record a success without any work.
@@ -82,15 +89,49 @@ def declare(declared: Schedule, function: Decorated, job: object) -> None:
             "second schedule, pass the undecorated function to `schedule` under another name."
         )
     vars(job)["_schedule_name"] = declared.name
+    declared.caller.has_withdrawn_schedules |= replace
     declared.function, schedules[declared.name] = function, declared
-
-    def begin(loop: Loop) -> None:
-        start(schedules[declared.name], loop)
-
-    if other is None:
-        declared.caller.at_each_start(begin, "schedules", served=True)
-    else:
+    if other is not None:
         _log.warning(
             "Schedule %r was declared again. The new function %s replaces the old one.", declared.name, function.label
         )
-        declared.caller.when_started(begin, "schedules", served=True)
+    _notify_timer(declared.caller, declared.name)
+
+
+def unschedule(caller: Caller, name: str) -> bool:
+    """Implement `Coordinator.unschedule`."""
+    name = check_name(name, "job", NAME_BYTES_MAX)
+    if caller.schedules.pop(name, None) is None:
+        return False
+    caller.job_names.pop(name, None)
+    caller.has_withdrawn_schedules = True
+    if caller.loop is not None:
+        _notify_timer(caller, name)
+    elif not caller.schedules:
+        caller.cancel_at_start(_TimerStart(caller))
+    return True
+
+
+def _notify_timer(caller: Caller, name: str) -> None:
+    # A timer is assigned before it reads the schedules, so one that is not seen here will see the change.
+    if caller.schedule_timer is not None:
+        caller.when_started(partial(refresh, caller, name), _ACTIVITY, served=True)
+    else:
+        start = _TimerStart(caller)
+        caller.register(start, keep=True)
+        caller.cancel_at_start(start)
+        caller.when_started(start, _ACTIVITY, served=True)
+
+
+@dataclass(frozen=True)
+class _TimerStart:
+    """Starts the timer in each run of a coordinator that has schedules. All instances for one caller are equal."""
+
+    caller: Caller
+
+    def __call__(self, loop: Loop) -> None:
+        refresh(self.caller, None, loop)
+
+    def _carry_over(self, forked: bool) -> None:
+        if self.caller.schedules:
+            self.caller.when_started(self, _ACTIVITY, served=True)

@@ -6,8 +6,8 @@ import pytest
 
 from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.plan import (
-    JITTER_SECONDS,
     RENEW_SECONDS,
+    Jitter,
     SchedulePlan,
     completed,
     keep_seconds,
@@ -27,8 +27,8 @@ class Key:
     def __init__(self, timetable=HOURLY):
         self.timetable, self.value, self.writes = timetable, None, 0
 
-    def worker(self, grace=None, seed="worker"):
-        return SchedulePlan(self.timetable, grace, seed)
+    def worker(self, grace=None, jitter=0, immediately=False):
+        return SchedulePlan(self.timetable, grace, Jitter("job", jitter), immediately=immediately)
 
     def check(self, plan, now):
         """Make a check as the timer does, and return the due time that should run."""
@@ -38,7 +38,6 @@ class Key:
         self.writes += value != self.value
         self.value = value
         plan.accept(value)
-        plan.wait(now)
         return plan.pending()
 
     def run(self, plan, now):
@@ -85,28 +84,73 @@ def test_a_restart_does_not_repeat_the_last_run_even_without_its_record():
 
 @pytest.mark.parametrize(("grace", "last"), [(None, HOUR - 0.001), (60, 60), (DAY, HOUR - 0.001)])
 def test_a_run_may_start_within_grace_and_before_the_next_due_time(grace, last):
-    plan = SchedulePlan(HOURLY, grace, "")
+    plan = SchedulePlan(HOURLY, grace)
     plan.start(T)
     assert [plan.may_start(T + late) for late in (-1, 0, last, last + 0.002)] == [False, True, True, False]
 
 
-@pytest.mark.parametrize(("grace", "longest"), [(None, JITTER_SECONDS), (0.1, 0.025)])
-def test_jitter_differs_between_workers_and_fits_into_grace(grace, longest):
-    key = Key()
-    plans = [key.worker(grace, str(number)) for number in range(50)]
-    for plan in plans:
-        key.check(plan, T + 5)
-    delays = {plan.wake_at - T - HOUR for plan in plans}
-    assert len(delays) > 40
-    assert 0 <= min(delays) < longest / 2 < max(delays) <= longest
+@pytest.mark.parametrize(
+    ("when", "grace", "jitter", "step"),
+    [(HOUR, None, 0, 1), ("* * * * *", None, 0, 1), (1, None, 0, 0.5), (HOUR, 0.1, 0, 0.05), (2, None, 1.5, 0.25)],
+)
+def test_backups_wait_longer_and_longer_and_the_first_fits_into_the_period_and_grace(when, grace, jitter, step):
+    plan = Key(Timetable(when, "UTC")).worker(grace, jitter)
+    assert [plan.delay(rank) for rank in range(4)] == pytest.approx([0, step, 3 * step, 9 * step])
+    assert math.isfinite(plan.delay(10_000))
 
 
 def test_a_due_time_that_passed_during_a_run_follows_immediately():
     key = Key()
     plan = key.worker()
     key.check(plan, T + 5)
-    plan.wait(T + HOUR + 10, 1.0)
-    assert not plan.is_waiting(T + HOUR + 10)
+    plan.advance(T + HOUR + 10)
+    assert plan.pending() == T + HOUR and plan.may_start(T + HOUR + 10)
+
+
+def test_jitter_is_spread_over_its_range_and_is_the_same_in_every_release():
+    delays = [Jitter("job", 600).start(T + hour * HOUR, None) - T - hour * HOUR for hour in range(200)]
+    assert 0 <= min(delays) < 30 and 570 < max(delays) < 600
+    assert delays[0] == pytest.approx(543.973, abs=0.001) and Jitter("other", 600).start(T, None) != T + delays[0]
+
+
+def test_jitter_never_reaches_the_following_due_time():
+    assert all(Jitter(str(name), DAY - 1).start(T, T + 23 * HOUR) < T + 23 * HOUR for name in range(200))
+
+
+def test_grace_counts_from_the_delayed_start_even_if_the_key_was_deleted():
+    key, start = Key(), Jitter("job", 3000).start(T + HOUR, None)
+    plan = key.worker(grace=10, jitter=3000)
+    key.run(plan, T + 5)
+    assert start > T + HOUR + 60 and key.value["start"] == start and key.check(plan, start - 1) is None
+    key.value = None
+    assert key.check(plan, start) == T + HOUR
+    assert [plan.may_start(start + late) for late in (-1, 0, 10, 11)] == [False, True, True, False]
+
+
+def test_a_start_without_jitter_removes_the_delay_from_the_key():
+    key = Key()
+    key.check(key.worker(jitter=600), T + 5)
+    key.check(key.worker(), T + 6)
+    assert "start" not in key.value
+
+
+@pytest.mark.parametrize("late", [0, 5, HOUR - 1])
+def test_immediately_overrides_grace_and_jitter_once(late):
+    key, options = Key(), {"grace": 1, "jitter": 3000, "immediately": True}
+    for plan in (key.worker(**options), key.worker(**options)):
+        assert key.check(plan, T + late) == T and plan.may_start(T + late)
+    assert key.value["start"] == T + late
+    key.run(plan, T + late)
+    assert key.run(key.worker(**options), T + late + 0.5) is None
+    key.value = None
+    assert key.run(plan, T + late + 0.5) is None
+
+
+@pytest.mark.parametrize(
+    ("when", "period"), [(90, 90), ("@daily", DAY), ("0 9,10 * * *", HOUR), ("0 0 1,31 * *", DAY), ("*/7 * * * *", 240)]
+)
+def test_the_shortest_period(when, period):
+    assert Timetable(when, "Europe/Berlin").shortest_period() == period
 
 
 def test_a_clock_that_is_ahead_blocks_nothing_and_its_values_are_corrected():
@@ -133,7 +177,7 @@ def test_runs_continue_after_the_own_clock_is_set_back_by_a_year():
     plan = key.worker()
     key.run(plan, T + YEAR + 5)
     key.run(plan, T + YEAR + HOUR)
-    assert not plan.is_waiting(T + 10)
+    assert plan.upkeep_at(T + 10) <= T + 10
     assert key.run(plan, T + 10) is None
     assert key.value["renewed"] == T + 10
     assert key.run(plan, T + HOUR) == T + HOUR
@@ -160,13 +204,13 @@ def test_lost_data_starts_no_run_at_an_odd_hour():
 
 def test_workers_share_the_renewals():
     key = Key(Timetable("@yearly", "UTC"))
-    plans = [key.worker(seed=str(number)) for number in range(8)]
+    plans = [key.worker() for _ in range(8)]
     for number, plan in enumerate(plans):
         key.check(plan, T + 1 + 1000 * number)
     assert key.writes == 8
-    while (plan := min(plans, key=lambda plan: plan.wake_at)).wake_at < T + 30 * DAY:
-        assert plan.wake_at - key.value["renewed"] <= 2 * RENEW_SECONDS
-        key.check(plan, plan.wake_at)
+    while (now := min(plan.upkeep_at(math.inf) for plan in plans)) < T + 30 * DAY:
+        assert now - key.value["renewed"] <= 2 * RENEW_SECONDS
+        key.check(min(plans, key=lambda plan: plan.upkeep_at(math.inf)), now)
     assert key.writes <= 8 + 30 * DAY / RENEW_SECONDS * 1.2
 
 

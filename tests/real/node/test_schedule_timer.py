@@ -31,14 +31,12 @@ def schedule_threads():
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("coord-schedule")]
 
 
-def test_many_runs_are_concurrent_and_leave_one_thread(here):
+def test_many_runs_are_concurrent_and_leave_no_thread(here):
     barrier, passed = threading.Barrier(50), []
     for number in range(50):
         here.schedule(f"job/{number}", HOUR)(lambda: passed.append(barrier.wait(MAX_WAIT)))
     make_due(here, 50)
-    until(lambda: len(passed) == 50 and schedule_threads() == ["coord-schedule-timer"])
-    here.stop()
-    until(lambda: not schedule_threads())
+    until(lambda: len(passed) == 50 and not schedule_threads())
 
 
 def test_a_run_waits_for_a_thread(here, monkeypatch):

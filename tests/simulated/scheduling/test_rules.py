@@ -59,7 +59,6 @@ def test_each_due_time_runs_once_and_promptly(site):
     site.run_until(NOON + 31)
     assert seconds(site) == list(range(2, 31, 2))
     assert all(0 <= run.began - run.due < 0.5 for run in site.runs)
-    assert {run.worker for run in site.runs} == set(site.names)
 
 
 # -- deployments

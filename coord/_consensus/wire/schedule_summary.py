@@ -33,6 +33,8 @@ class StoredSchedule(NamedTuple):
     following: float
     #: The config key, without the prefix SCHEDULES.
     definition: str = ""
+    #: Seconds after `next` at which its run is meant to start, because of `jitter` or `immediately`.
+    start_delay: float = 0.0
 
 
 class ScheduleSummary(NamedTuple):
@@ -56,7 +58,9 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
     when, tz, due, renewed = (value.get(field, "") for field in ("when", "tz", "next", "renewed"))
     following = value["following"] if _is_number(value.get("following")) else math.inf
     if name and (_is_text(when) or _is_number(when)) and _is_text(tz) and _is_number(due) and _is_number(renewed):
-        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES))
+        # Workers of 0.3.0 advance `next` and leave `start` behind.
+        delay = min(max(value["start"], due), following) - due if _is_number(value.get("start")) else 0.0
+        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES), delay)
     return None
 
 
@@ -92,10 +96,10 @@ def summarize_schedules(
     by_name, summaries = {job.name: job for job in jobs}, []
     # A job is overdue only from the end of its pause.
     resumed_at = {pause.name: math.inf if pause.is_active(now) else pause.until or 0.0 for pause in pauses}
-    for name, (_, when, tz, due, _, following, _) in sorted(current_schedules(stored, serving).items()):
+    for name, (_, when, tz, due, _, following, _, delay) in sorted(current_schedules(stored, serving).items()):
         job = by_name.get(name)
         # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
-        deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due
+        deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due + delay
         overdue = max(0.0, now - max(deadline, resumed_at.get(name, 0.0)))
         summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0))
     return summaries

@@ -146,8 +146,6 @@ class Caller:
         self.job_names: dict[str, None] = {}
         #: The declared schedules by name: see `coord._features.jobs.schedule`.
         self.schedules: dict[str, Any] = {}
-        #: `unschedule` or `replace` has been used, so a stop may have to wait for a timetable's key to be deleted.
-        self.has_withdrawn_schedules = False
         #: The handles of shards that have a function, by name: see `coord._features.recipes.shards.handle`.
         self.shards: dict[str, Any] = {}
         #: The wrappers of background work, outermost first: see `coord._features.work`.

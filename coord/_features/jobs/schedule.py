@@ -89,7 +89,6 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
             "second schedule, pass the undecorated function to `schedule` under another name."
         )
     vars(job)["_schedule_name"] = declared.name
-    declared.caller.has_withdrawn_schedules |= replace
     declared.function, schedules[declared.name] = function, declared
     if other is not None:
         _log.warning(
@@ -104,7 +103,6 @@ def unschedule(caller: Caller, name: str) -> bool:
     if caller.schedules.pop(name, None) is None:
         return False
     caller.job_names.pop(name, None)
-    caller.has_withdrawn_schedules = True
     if caller.loop is not None:
         _notify_timer(caller, name)
     elif not caller.schedules:

@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from coord._client.loop import Loop
@@ -184,12 +185,16 @@ class Timer:
 
     def await_withdrawals(self, deadline: float) -> None:
         """Wait briefly until the keys of withdrawn timetables are deleted. They would otherwise become overdue."""
-        loop = self._loop
-        if self._caller.has_withdrawn_schedules and loop.running and not loop.must_not_wait():
-            try:
-                loop.when(lambda: not self._withdrawn or None, min(deadline, loop.clock() + _WITHDRAW_SECONDS))
-            except CoordError as error:
-                _log.info("Could not wait for withdrawn schedules to be removed: %s", error)
+        loop, schedules = self._loop, self._caller.schedules
+
+        def is_done() -> bool:
+            # A withdrawal that has only been posted so far shows as a difference from the caller's schedules.
+            paths = {schedule.path for schedule in schedules.copy().values()}
+            return all(entry.schedule.path in paths for entry in self._entries.copy().values()) and not self._withdrawn
+
+        if not is_done():
+            with suppress(CoordError):
+                loop.when(lambda: is_done() or None, min(deadline, loop.clock() + _WITHDRAW_SECONDS))
 
     def on_call(self, name: str, following: float) -> None:
         """Record that a schedule's function is being called. `following` is its next due time."""
@@ -224,9 +229,9 @@ class Timer:
             self._unready.pop(name, None)
             self._declined.discard(name)
             self._wake.pop(name, None)
-            del self._entries[name]
             if self._serving.active:
                 self._withdrawn[entry.schedule.path] = entry.schedule
+            del self._entries[name]
         if schedule is not None:
             self._withdrawn.pop(schedule.path, None)
             entry = self._entries[name] = _Entry(schedule)

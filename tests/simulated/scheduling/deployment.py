@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 import coord
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
+from coord._features.calls.caller import caller_of
 from coord._member.jobs import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit
@@ -42,9 +43,9 @@ class Deployment:
     """A started group whose true time is `start`. A member without declared schedules stands for a host whose workers
     are down."""
 
-    def __init__(self, start, *, members=3, seed=0):
+    def __init__(self, start, *, members=3, seed=0, **options):
         with with_follower_commit():
-            self.group = Group(members=members, virtual=True, seed=seed, options=_OPTIONS).start()
+            self.group = Group(members=members, virtual=True, seed=seed, options=replace(_OPTIONS, **options)).start()
         self.names = self.group.names
         self.runs = []
         self._runtime = self.group._runtime
@@ -83,6 +84,13 @@ class Deployment:
             self.group.kill(worker)
             with with_follower_commit():
                 self.group.restart(worker)
+
+    def order(self, name="job"):
+        """Return the workers that declare a schedule, the preferred one first. They must agree on that order."""
+        self.group.run(0.5)
+        callers = [caller for caller in map(caller_of, self.group.running) if name in caller.schedules]
+        ranks = {one.schedule_timer._roster.rank(one.schedules[name].definition)[0]: one.name for one in callers}
+        return [ranks[rank] for rank in range(len(callers))]
 
     def dues(self, name="job"):
         """Return the due time of each call so far."""

@@ -91,7 +91,7 @@ def long_run(jobs, seconds, *, keys_max, members=3, check_memory=True, report=la
             run.disturb(part)
             run.operate(start + remaining * part / _PARTS)
             if check_memory and part > _PARTS - 2 * _SAMPLES:
-                memory.append(_memory(site.group["a"]))
+                memory.append(memory_of(site.group["a"]))
             report(f"day {run.operated / DAY:.2f}: {run.runs} runs, at most {run.keys} keys")
         if check_memory:
             earlier, later = sum(memory[:_SAMPLES]) // _SAMPLES, sum(memory[_SAMPLES:]) // _SAMPLES
@@ -160,10 +160,11 @@ class _LongRun:
         assert self.keys <= self._keys_max, f"{self.keys} keys"
 
 
-def _memory(node):
-    """Return the bytes of all objects that `node` refers to, except code and the simulation around it."""
+def memory_of(node, without=()):
+    """Return the bytes of all objects that `node` refers to, except code, the simulation and `without`."""
     outside = type, types.ModuleType, logging.Logger, Deployment, VirtualTimeRuntime, Simulation, SimDisk
     seen = {id(getattr(module, "__dict__", None)) for module in list(sys.modules.values())}
+    seen |= set(map(id, without))
     total, pending = 0, [node]
     while pending:
         found = pending.pop()

@@ -180,7 +180,8 @@ class Loop:
         uwsgi.check_threads()
         timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
-        start_thread(self._thread, deadline)
+        with uwsgi.reload_signal_blocked():
+            start_thread(self._thread, deadline)
         try:
             if not self._ready.wait(max(0.0, deadline - self.clock())):
                 raise Unavailable(

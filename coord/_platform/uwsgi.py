@@ -5,6 +5,7 @@ A worker that is forked while another thread holds the GIL hangs forever. Such a
 
 from __future__ import annotations
 
+import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -68,6 +69,21 @@ def scoped_start() -> Iterator[None]:
         yield
     finally:
         _scoped.pop()
+
+
+@contextmanager
+def reload_signal_blocked() -> Iterator[None]:
+    """In a worker, keep SIGHUP from the threads that the block starts, and from the threads that those start.
+
+    uWSGI's handler calls `exit` on the thread that receives the signal. The running work finishes only if that is the
+    main thread.
+    """
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP]) if is_worker() else None
+    try:
+        yield
+    finally:
+        if before is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def defers_start() -> bool:

@@ -176,7 +176,7 @@ def test_celery_beat_leads_without_serving(here, caplog):
 
 
 UWSGI = """
-import os, sys, time
+import os, signal, sys
 import uwsgi
 import coord, coord.contrib.wsgi
 
@@ -192,6 +192,7 @@ except coord.ConfigurationError as error:
 with coord.open(data_dir=os.environ["DATA"]) as scoped:
     scoped.config["migrated"] = True
 say("threads:", len(sys._current_frames()))
+here.on_leader(lambda leadership: say("blocked:", *(each.name for each in signal.pthread_sigmask(0, ()))))
 here.on_leader(lambda leadership: say("worker", uwsgi.worker_id(), "reads", here.config["migrated"]))
 coord.contrib.wsgi.serve(here)
 say("threads:", len(sys._current_frames()))
@@ -210,4 +211,5 @@ def test_a_uwsgi_master_without_fork_hooks_keeps_no_thread(directory, monkeypatc
     assert log.count("threads: 1\n") == 2, log
     assert "Pass --py-call-uwsgi-fork-hooks or --lazy-apps" in log
     assert "own hook" in log
+    assert "blocked: SIGHUP\n" in log  # uWSGI's handler would exit on this thread, and cut the work off
     assert "worker 1 reads True" in log

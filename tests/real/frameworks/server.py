@@ -48,7 +48,12 @@ class Server:
     """A process group, which is killed at the end of the `with` block."""
 
     def __init__(
-        self, directory: Path, *command: str, data: Path | None = None, variables: Mapping[str, str] | None = None
+        self,
+        directory: Path,
+        *command: str,
+        data: Path | None = None,
+        variables: Mapping[str, str] | None = None,
+        cwd: Path | None = None,
     ) -> None:
         """command: a Python module and its arguments, in which "{socket}" stands for the path to listen on.
         data: coord's data directory, by default in `directory`. variables: additional environment variables."""
@@ -60,6 +65,7 @@ class Server:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", *(part.replace("{socket}", str(self.socket)) for part in command)],
                 env=environment(DATA=str(self.data), **(variables or {})),
+                cwd=cwd,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 
 import coord.aio
 from schedules import worker
@@ -20,6 +21,7 @@ worker.declare(here, job)
 
 async def application(scope, receive, send):
     await receive()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGURG, worker.block)
     async with here:
         await send({"type": "lifespan.startup.complete"})
         await receive()

@@ -1,4 +1,4 @@
-"""Starts workers that declare one schedule, and reads their journal. `benchmarks/schedules.py` uses it too."""
+"""Starts workers that declare one schedule, and reads their journal. The benchmark and the campaign use it too."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import json
 import os
 import signal
 import tempfile
+import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +18,7 @@ import coord
 from coord._consensus.security.keys import generate
 from coord._features.jobs.once import records
 from frameworks.server import Server
+from support.checkout import search_path
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -27,13 +29,14 @@ _SERVERS = {
     "uvicorn": ("uvicorn", "schedules.asgi:application", "--uds={socket}"),
     "gunicorn": _GUNICORN,
     "gunicorn-preload": (*_GUNICORN, "--preload"),
+    "gunicorn-asgi": ("gunicorn", "schedules.asgi:application", *_GUNICORN[2:], "-k", "uvicorn.workers.UvicornWorker"),
 }
 
 
 class Event(NamedTuple):
     """A line of the journal."""
 
-    #: "ready", "start", "prolonged" or "end".
+    #: "ready", "start", "prolonged", "end" or "blocked" from a worker, or a fault that the driver has recorded.
     kind: str
     due: float
     time: float
@@ -43,13 +46,29 @@ class Event(NamedTuple):
 class Fleet(ExitStack):
     """Workers on simulated machines. Each machine has its own data directory and member, and the group uses keys."""
 
-    def __init__(self, kind, machines, *, options=None, schedule=None, overdue=False, clock_offset=0.0):
+    def __init__(
+        self,
+        kind,
+        machines,
+        *,
+        options=None,
+        schedule=None,
+        overdue=False,
+        clock_offset=0.0,
+        period=1,
+        mode="auto",
+        releases=None,
+        directory=None,
+    ):
         """machines: the number of workers on each machine. options: for `coord.Options`. schedule: keywords for
-        `schedule`. overdue: the job has one missed due time, instead of one every second. clock_offset: seconds
-        that the workers add to their wall clock."""
+        `schedule`. overdue: the job has one missed due time, instead of one every `period` seconds. clock_offset:
+        seconds that the workers add to their wall clock. mode: for `coord.open`. releases: the directory of an earlier
+        release, by the number of the machine that runs it."""
         super().__init__()
-        self.kind, self.machines, self._servers = kind, machines, []
-        self._directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
+        self.kind, self.machines, self.period, self._servers = kind, machines, period, []
+        self._releases = {f"m{number}": path for number, path in (releases or {}).items()}
+        self._release_by_server = {}
+        self._directory = Path(directory or self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
         fcntl.flock(self.enter_context((self._directory / "journal").open("w")), fcntl.LOCK_EX)
         generate(str(self._directory / "key"))
         self._peers = {f"m{number}": f"tcp://127.0.0.1:{free_port()}" for number in range(len(machines))}
@@ -61,11 +80,13 @@ class Fleet(ExitStack):
             "schedule": schedule or {},
             "overdue": overdue,
             "clock_offset": clock_offset,
+            "period": period,
+            "mode": mode,
         }
 
     def start(self):
         """Start all workers, and wait until each has declared the schedule. After `stop`, they keep their data."""
-        expected = len(self.events("ready")) + sum(self.machines)
+        earlier, expected = len(self._servers), len(self.events("ready")) + sum(self.machines)
         if self.kind == "gunicorn-preload":
             expected += len(self.machines)
         for name, workers in zip(self._peers, self.machines, strict=True):
@@ -74,7 +95,12 @@ class Fleet(ExitStack):
             else:
                 for _ in range(workers):
                     self._launch(name, "schedules.plain")
-        self.wait(lambda: len(self.events("ready")) >= expected, "all workers to start")
+
+        def is_ready():
+            assert all(server.process.poll() is None for server in self._servers[earlier:]), "a server has exited"
+            return len(self.events("ready")) >= expected
+
+        self.wait(is_ready, "all workers to start")
 
     def stop(self):
         """Stop all workers gracefully."""
@@ -108,6 +134,23 @@ class Fleet(ExitStack):
         rows = map(str.split, (self._directory / "journal").read_text().split("\n")[:-1])
         return [Event(kind, float(due), float(time), int(pid)) for kind, due, time, pid in rows if kind in kinds]
 
+    def record(self, kind, pid):
+        """Add an event of the driver to the journal, and return it."""
+        event = Event(kind, 0.0, time.time(), pid)
+        with (self._directory / "journal").open("a") as journal:
+            journal.write(" ".join(map(str, event)) + "\n")
+        return event
+
+    def block_event_loop(self, pid):
+        """Make a callback block the event loop of an ASGI worker, until `unblock_event_loop`."""
+        earlier = len(self.events("blocked"))
+        (self._directory / "block").touch()
+        os.kill(pid, signal.SIGURG)
+        self.wait(lambda: len(self.events("blocked")) > earlier, "the event loop to block")
+
+    def unblock_event_loop(self):
+        (self._directory / "block").unlink()
+
     def duplicates(self):
         """Return the due times that were started more than once."""
         return [due for due, count in Counter(event.due for event in self.events("start")).items() if count > 1]
@@ -128,6 +171,10 @@ class Fleet(ExitStack):
         """Return the process ids of what was started directly, such as the masters of gunicorn."""
         return {server.process.pid for server in self._servers}
 
+    def release_of(self, pid):
+        """Return the directory of the earlier release that a live worker runs, or None for this release."""
+        return self._release_by_server[os.getpgid(pid)]
+
     def log(self):
         return "".join(server.log() for server in self._servers)
 
@@ -136,5 +183,10 @@ class Fleet(ExitStack):
         directory.mkdir()
         member = {"name": name, "bind": self._peers[name], "peers": self._peers}
         variables = {"SCHEDULING": json.dumps({**self._settings, "member": member})}
-        server = Server(directory, *command, data=self._directory / name, variables=variables)
+        variables["XDG_RUNTIME_DIR"] = str(directory)  # gunicorn's control socket
+        if name in self._releases:
+            variables["PYTHONPATH"] = search_path(self._releases[name])
+        # `python -m` imports from its working directory first.
+        server = Server(directory, *command, data=self._directory / name, variables=variables, cwd=directory)
         self._servers.append(self.enter_context(server))
+        self._release_by_server[server.process.pid] = self._releases.get(name)

@@ -23,10 +23,13 @@ _journal = os.open(_DIRECTORY / "journal", os.O_WRONLY | os.O_APPEND)
 
 def set_up():
     """Configure this process. Call it before anything else."""
-    logging.basicConfig()
+    assert coord.__file__.startswith(os.environ["PYTHONPATH"].split(os.pathsep)[0]), f"wrong release: {coord}"
+    logging.basicConfig(format="%(created).3f %(process)d %(levelname)s %(name)s: %(message)s")
     # Members with the same host id would watch each other's processes, which separate machines cannot do.
-    host = f"{SETTINGS['member']['name']}-{processes._host()}"
-    processes._host = lambda: host
+    # A member in its own process keeps the real id, so it recognizes dead workers only if there is one machine.
+    if len(SETTINGS["member"]["peers"]) > 1:
+        host = f"{SETTINGS['member']['name']}-{processes._host()}"
+        processes._host = lambda: host
     if offset := SETTINGS["clock_offset"]:
         real_time = time.time
         time.time = lambda: real_time() + offset
@@ -45,19 +48,26 @@ def open_coordinator(module, **arguments):
     if SETTINGS["etcd"]:
         return module.connect(SETTINGS["etcd"], options=options, timeout=60.0)
     place = {"data_dir": os.environ["DATA"], "keys": coord.Keys(SETTINGS["secret"]), **SETTINGS["member"]}
-    return module.open(**place, options=options, timeout=60.0, **arguments)
+    return module.open(**place, options=options, mode=SETTINGS["mode"], timeout=60.0, **arguments)
 
 
 def declare(here, function):
-    """Schedule `function` every second, or as a job that is overdue."""
+    """Schedule `function` periodically, or as a job that is overdue."""
     if SETTINGS["overdue"]:
         here.config.setdefault(*key_after_outage("job"))
-    here.schedule("job", LONG_PERIOD if SETTINGS["overdue"] else 1, **SETTINGS["schedule"])(function)
+    here.schedule("job", LONG_PERIOD if SETTINGS["overdue"] else SETTINGS["period"], **SETTINGS["schedule"])(function)
     record("ready")
 
 
 def record(event, due=None):
     os.write(_journal, f"{event} {due.timestamp() if due else 0} {time.time()} {os.getpid()}\n".encode())
+
+
+def block():
+    """See `Fleet.block_event_loop`."""
+    record("blocked")
+    while (_DIRECTORY / "block").exists():
+        time.sleep(0.01)
 
 
 def job(due):

@@ -1,0 +1,147 @@
+"""Faults of the worker that usually runs a schedule. Each function returns once the schedule has recovered."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
+from coord import Options
+from schedules.fleet import Event, Fleet
+from support.waiting import until
+
+#: Periods to wait for another worker. A fault that hit a run by chance blocks the job, and is ended and tried again.
+_PERIODS_MAX = 5
+
+
+def runs_after(fleet: Fleet, moment: float, kind: str = "end") -> list[Event]:
+    return [event for event in fleet.events(kind) if event.due > moment]
+
+
+def preferred(fleet: Fleet) -> int:
+    """Wait until one worker has completed two runs in a row, and return its pid early in the following period."""
+    since = time.time()
+
+    def find() -> int | None:
+        pids = [end.pid for end in runs_after(fleet, since)[-2:]]
+        return pids[0] if len(pids) == 2 and pids[0] == pids[1] else None
+
+    pid: int = fleet.wait(find, "two runs in one worker")
+    time.sleep(fleet.period / 4)  # This makes it unlikely, but not impossible, that the worker still holds the lock.
+    return pid
+
+
+@contextmanager
+def fault(fleet: Fleet, pid: int) -> Iterator[float]:
+    """Record the time from the start of a fault to the first run after its end. The block receives the start."""
+    yield fleet.record(FAULT, pid).time
+    ended = time.time()
+    fleet.wait(lambda: runs_after(fleet, ended), "a run after the fault")
+    fleet.record(RECOVERED, pid)
+
+
+@contextmanager
+def _stopped(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+@contextmanager
+def _blocked(fleet: Fleet, pid: int) -> Iterator[None]:
+    fleet.block_event_loop(pid)
+    try:
+        yield
+    finally:
+        fleet.unblock_event_loop()
+
+
+def _stall(fleet: Fleet, stalled: Callable[[int], object], runs: int, expires: bool = False) -> list[Event]:
+    """Stall the preferred worker until others have completed `runs` runs. Return the starts of those runs."""
+
+    def attempt() -> list[Event]:
+        pid = preferred(fleet)
+        with fault(fleet, pid) as began, stalled(pid):
+            if expires:
+                fleet.record(EXPIRED, pid)
+            with suppress(AssertionError):
+                seconds = (runs + _PERIODS_MAX) * fleet.period
+                until(lambda: len(runs_after(fleet, began)) >= runs, seconds=seconds)
+            return [start for start in runs_after(fleet, began, "start") if start.pid != pid]
+
+    return fleet.wait(attempt, "another worker to step in")
+
+
+def freeze(fleet: Fleet, runs: int = 1) -> list[Event]:
+    """Send SIGSTOP between two runs."""
+    return _stall(fleet, _stopped, runs)
+
+
+def freeze_beyond_session(fleet: Fleet) -> list[Event]:
+    """Send SIGSTOP between two runs, and let the worker continue after the default session TTL."""
+    return _stall(fleet, _stopped, round(Options().session_ttl / fleet.period) + 2, expires=True)
+
+
+def block(fleet: Fleet, runs: int = 1) -> list[Event]:
+    """Block the event loop between two runs. The worker's threads, and so its session, continue."""
+    return _stall(fleet, partial(_blocked, fleet), runs)
+
+
+def _in_run(fleet: Fleet, seconds: float) -> Event:
+    earlier = len(fleet.events("prolonged"))
+    fleet.prolong_next_run(seconds)
+    return fleet.wait(lambda: fleet.events("prolonged")[earlier:], "a long run")[0]
+
+
+def freeze_in_run(fleet: Fleet) -> list[Event]:
+    """Send SIGSTOP during a run, for longer than a period. The worker keeps the lock, so the others must wait."""
+    pid = _in_run(fleet, fleet.period / 2).pid
+    with fault(fleet, pid) as began, _stopped(pid):
+        time.sleep(1.75 * fleet.period)
+    return runs_after(fleet, began, "start")[:1]
+
+
+def _is_stopped(pid: int) -> bool:
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+
+def _kill(fleet: Fleet, pid: int) -> list[Event]:
+    with fault(fleet, pid) as began:
+        # While the worker is stopped, it can neither add to the journal nor lose its lock to another worker.
+        os.kill(pid, signal.SIGSTOP)
+        fleet.wait(lambda: _is_stopped(pid), "the worker to stop")
+        fleet.record(KILLED, pid)
+        os.kill(pid, signal.SIGKILL)
+    return runs_after(fleet, began, "start")[:1]
+
+
+def kill(fleet: Fleet) -> list[Event]:
+    return _kill(fleet, preferred(fleet))
+
+
+def kill_in_run(fleet: Fleet) -> list[Event]:
+    return _kill(fleet, _in_run(fleet, 3600).pid)
+
+
+def terminate_in_run(fleet: Fleet) -> list[Event]:
+    """Send SIGTERM during a run, which must finish. The server replaces the worker."""
+    pid = _in_run(fleet, fleet.period / 2).pid
+    with fault(fleet, pid) as began:
+        os.kill(pid, signal.SIGTERM)
+    return runs_after(fleet, began, "start")[:1]
+
+
+def reload(fleet: Fleet) -> list[Event]:
+    """Make gunicorn replace all workers on the preferred worker's machine."""
+    pid = preferred(fleet)
+    with fault(fleet, pid) as began:
+        os.kill(os.getpgid(pid), signal.SIGHUP)
+        fleet.wait(lambda: not os.path.exists(f"/proc/{pid}"), "the old worker to exit")
+    return runs_after(fleet, began, "start")

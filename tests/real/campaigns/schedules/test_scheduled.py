@@ -1,0 +1,40 @@
+"""Short forms of `python tests scheduled`. A busy machine may miss due times, so only the long form counts them."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from campaigns.schedules import faults, journal
+from schedules.fleet import Fleet
+from support.releases import RELEASE_0_3, unpack
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the faults read /proc")
+
+#: No session expires, so another worker must step in while the stalled worker still counts as live.
+STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
+
+
+def test_other_workers_step_in_for_the_preferred_worker() -> None:
+    # The member has its own process, because a frozen worker would otherwise stall the only member.
+    with Fleet("gunicorn-asgi", [3], options=STEADY, mode="process") as fleet:
+        fleet.start()
+        for fault in (faults.freeze, faults.block, faults.kill_in_run, faults.terminate_in_run):
+            assert fault(fleet)
+        fleet.stop()
+        journal.check(fleet.events(*journal.KINDS))
+
+
+def test_workers_of_0_3_share_a_schedule_with_this_release(tmp_path_factory: pytest.TempPathFactory) -> None:
+    older = unpack(RELEASE_0_3, tmp_path_factory.getbasetemp())
+    with Fleet("gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}) as fleet:
+        fleet.start()
+
+        def have_all_releases_run() -> bool:
+            faults.freeze(fleet)
+            return {fleet.release_of(end.pid) for end in fleet.events("end")} == {None, older}
+
+        fleet.wait(have_all_releases_run, "runs in both releases")
+        fleet.stop()
+        journal.check(fleet.events(*journal.KINDS))

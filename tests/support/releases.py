@@ -1,0 +1,28 @@
+"""Earlier releases, taken from git."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from support.checkout import ROOT
+
+RELEASE_0_3 = "3cc4c0be"
+
+
+def unpack(commit: str, parent: Path) -> Path:
+    """Return a directory in `parent`, named after the commit, that contains the package of an earlier release.
+
+    Tests share the directory, so that each release is compiled only once. They must not change it.
+    """
+    directory = parent / commit
+    if not directory.exists():
+        command = ["git", "archive", commit, "coord", "transports", "metrics"]
+        archive = subprocess.run(command, cwd=ROOT, capture_output=True)
+        if archive.returncode:
+            pytest.skip(f"this checkout lacks the commit {commit}")
+        directory.mkdir()
+        subprocess.run(["tar", "x"], input=archive.stdout, cwd=directory, check=True)
+    return directory

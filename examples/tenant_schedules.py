@@ -1,39 +1,35 @@
-"""Each tenant's schedule is a row in a database table, which may change while the workers run.
+"""Each tenant has its own schedule, which may change while the workers run.
 
-One schedule polls the table. `once` makes each tenant a job of its own, with its own retries, history and pause.
+The timetables are in the config map. Every worker watches them, so all workers declare the same schedules. Each tenant
+is a job of its own, with its own retries, history and pause.
 """
 
-import logging
-import sqlite3
 import tempfile
-from contextlib import closing
-from datetime import datetime, timedelta
-from zoneinfo import ZoneInfo
-
-from cronsim import CronSim
+from datetime import datetime
+from functools import partial
 
 import coord
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=f"{directory}/coord") as here:
-    with closing(sqlite3.connect(f"{directory}/app.db")) as db, db:
-        db.execute("CREATE TABLE tenants (name, cron, zone)")
-        db.execute("INSERT INTO tenants VALUES ('acme', '0 2 1 * *', 'Europe/Berlin'), ('globex', '0 9 1 * *', 'UTC')")
+with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=directory) as here:
 
-    def send_report(tenant: str) -> None:
+    def send_report(tenant: str, due: datetime) -> None:
+        print(f"report for {tenant}, due {due}")
         here.config[f"sent/{tenant}"] = True
-        print(f"report for {tenant}")
 
-    @here.schedule("reports", 1)  # once a minute is enough in production
-    def poll_tenants(due: datetime) -> None:
-        with closing(sqlite3.connect(f"{directory}/app.db")) as db:
-            tenants = db.execute("SELECT name, cron, zone FROM tenants").fetchall()
-        for tenant, cron, zone in tenants:
-            try:
-                # A new or changed row runs immediately, for its latest due time.
-                latest = next(CronSim(cron, (due + timedelta(seconds=1)).astimezone(ZoneInfo(zone)), reverse=True))
-                here.once(f"reports/{tenant}", key=latest.isoformat())(send_report)(tenant)
-            except Exception:  # one tenant must not block the others
-                logging.exception("The report for %s failed.", tenant)
+    def follow(event: coord.Event) -> None:
+        tenant = event.key.removeprefix("tenants/")
+        if event.kind == "delete":
+            here.unschedule(f"reports/{tenant}")
+            return
+        # With `immediately`, a new or changed timetable runs for its latest due time, once for the group.
+        cron, zone = event.value
+        here.schedule(f"reports/{tenant}", cron, tz=zone, immediately=True, replace=True)(partial(send_report, tenant))
 
-    while len(here.config.keys("sent/")) < 2:
-        here.wait(0.1)
+    here.config.watch("tenants/", callback=follow)  # reports the existing tenants first
+
+    # Any process can change the tenants, for example in the request that saves a tenant's settings.
+    for tenant, timetable in {"acme": ["0 2 1 * *", "Europe/Berlin"], "globex": ["0 9 1 * *", "UTC"]}.items():
+        here.config[f"tenants/{tenant}"] = timetable
+        while f"sent/{tenant}" not in here.config:
+            here.wait(0.1)
+    del here.config["tenants/acme"]

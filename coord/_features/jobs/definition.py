@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -216,12 +215,22 @@ class Schedule:
 def forget_timetables(store: CoordinatorStore, schedules: Sequence[Schedule]) -> None:
     """Delete the timetables' keys of those `schedules` that no live worker declares."""
     # A worker that starts renews the key, so the revision protects a declaration that is not announced yet.
-    revisions = [(schedule, store.read(schedule.path, True)[1]) for schedule in schedules]
+    keys = [(schedule, *store.read(schedule.path, True)) for schedule in schedules]
     live = {definition for _, value in store.items(SERVING) for definition in declared_in(value)}
-    for schedule, revision in revisions:
-        if revision and schedule.definition not in live:
-            with suppress(Conflict):
+    for schedule, stored, revision in keys:
+        while revision and schedule.definition not in live:
+            try:
                 store.delete(schedule.path, revision)
+                break
+            except Conflict:
+                # The end of a run changes the key too, but does not renew it.
+                conflicted, (found, revision) = revision, store.read(schedule.path, True)
+                if revision == conflicted or _renewed(found) != _renewed(stored):
+                    break
+
+
+def _renewed(value: object) -> object:
+    return (rules.parse(value) or {}).get("renewed")
 
 
 def check_flag(what: str, value: object) -> bool:

@@ -69,6 +69,9 @@ def test_invalid_arguments(here, name):
     for option, value in {"when": "61 * * * *", "tz": "Mars/Olympus", "grace": -1, "attempts": 0, "retry": -1}.items():
         with pytest.raises(coord.ConfigurationError, match=f"{option}="):
             here.schedule(name, **{"when": "@daily", option: value})
+    for option, value in (("jitter", -1), ("jitter", 86_400), ("immediately", "yes"), ("replace", 1)):
+        with pytest.raises(coord.ConfigurationError, match=f"{option}="):
+            here.schedule(name, "@daily", **{option: value})
 
 
 def test_pause_resume_and_trigger(here, other, fork, name):

@@ -30,6 +30,7 @@ from coord._features.coordinator import Coordinator
 from coord._platform import forks, shutdown
 from coord._platform.clock import clock
 from coord._platform.processes import this_process
+from coord._platform.strings import shortened
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics.default_registry import Registry, Unset
@@ -42,6 +43,8 @@ from coord.transports.dialer import Dialer
 
 #: Seconds allowed for ending the session of a client that was garbage collected.
 _FORGOTTEN_SECONDS = 5.0
+#: The length of the host name in a default client name.
+_HOST_LENGTH_MAX = 40
 #: Timeout of the stop after a start that failed, in seconds.
 GIVE_UP_SECONDS = 5.0
 
@@ -303,7 +306,7 @@ def _member(
 def process_name(stem: str | None) -> str | None:
     """Return the name under which others see this process, or None to use the default client name."""
     number = f"-{os.getpid()}"
-    return None if stem is None else f"{stem[: CLIENT_NAME_BYTES_MAX - len(number)]}{number}"
+    return None if stem is None else shortened(stem, CLIENT_NAME_BYTES_MAX - len(number), "..") + number
 
 
 def check_name(name: str | None) -> str:
@@ -311,7 +314,9 @@ def check_name(name: str | None) -> str:
         host = "".join(
             letter for letter in socket.gethostname() if (letter.isascii() and letter.isalnum()) or letter in "-."
         )
-        return f"{host[:40] or 'client'}-{os.getpid()}"
+        if len(host) > _HOST_LENGTH_MAX:  # the pods of one deployment differ only in the end of their names
+            host = shortened(host.partition(".")[0], _HOST_LENGTH_MAX, "..")
+        return f"{host or 'client'}-{os.getpid()}"
     if not isinstance(name, str) or not is_name(name) or "~" in name or len(name) > CLIENT_NAME_BYTES_MAX:
         raise ConfigurationError(
             f"name={name!r}: expected 1 to {CLIENT_NAME_BYTES_MAX} visible ASCII characters without spaces or '~', "

@@ -19,7 +19,7 @@ from coord._member.seeds import Seeds
 from coord._platform import variables
 from coord._platform.containers import ephemeral_platform
 from coord._platform.logs import Log
-from coord._platform.strings import split_list
+from coord._platform.strings import shortened, split_list
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
@@ -243,7 +243,7 @@ def generate_name() -> str:
     """Return a new member name: the first label of the host name, and a random suffix."""
     label = socket.gethostname().partition(".")[0]
     host = "".join(letter for letter in label if letter.isascii() and (letter.isalnum() or letter in "-_"))
-    return f"{host[:_HOST_NAME_MAX] or ALONE}-{os.urandom(_SUFFIX_BYTES).hex()}"
+    return f"{shortened(host, _HOST_NAME_MAX, '--') or ALONE}-{os.urandom(_SUFFIX_BYTES).hex()}"
 
 
 def check_member_keys(config: MemberConfig) -> Keys | None:

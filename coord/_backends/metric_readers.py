@@ -13,13 +13,15 @@ from functools import partial
 from coord._client.counters import Counters
 from coord._client.loop import Loop
 from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire.job_pause import Pause, active_pauses, pause_path, read_pause
-from coord._consensus.wire.job_summary import LOCK, JobSummary, record_path, summarize
+from coord._consensus.wire.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
+from coord._consensus.wire.job_state import StoredRun, read_run
+from coord._consensus.wire.job_summary import DONE, LOCK, record_path
 from coord._consensus.wire.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
+from coord._consensus.wire.timetable import period_key
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
-from coord._features.config_map import ConfigMap
 from coord._features.jobs.records import NEWEST
+from coord._features.jobs.store import CoordinatorStore
 from coord._member.jobs import job_summaries
 from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
@@ -31,10 +33,12 @@ from coord.metrics.families import Sample, activity_sample, client_sample, membe
 
 _log = Log("coord.metrics")
 
-#: A client remembers the records of this many jobs.
+#: A client remembers the records of this many jobs, in addition to one for each of its schedules.
 _JOBS_MAX = 1000
-#: Seconds between a client's checks that a job is still paused.
+#: Seconds between a client's checks that a job is still paused or overdue.
 _RELOAD_SECONDS = 60.0
+#: A client first reads the result of another worker's run this many seconds after its start time.
+_RESULT_SECONDS = 1.0
 #: With more sessions than this, a member does not list them.
 _SESSIONS_MAX = 5000
 
@@ -101,64 +105,94 @@ class ClientReader(WorkerReader):
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)
         loop.engine.counters.record_listener = self._on_record
-        self._jobs: dict[str, JobSummary] = {}
+        self._jobs: dict[str, StoredRun] = {}
         #: By config key. The process declares each of them, so they need no limit.
         self._schedules: dict[str, StoredSchedule] = {}
+        #: By config key, each schedule as it was before its pending run, and when to read the result of that run.
+        self._awaited: dict[str, tuple[StoredSchedule, float]] = {}
         self._pauses: dict[str, Pause] = {}
         self._loaded: set[str] = set()
         self._reload_at = 0.0
         self._executor: Dispatcher | None = None
 
     def load_job_records(self) -> None:
-        """Load the stored record of each newly defined job in the background.
+        """Load the stored record of each newly defined job, and the results of other workers, in the background.
 
-        The metrics cannot wait for the job's next run, which may be hours away.
+        The metrics cannot wait for the job's next run in this process, which may be hours away or never come.
         """
-        caller = self._caller()
+        if (caller := self._caller()) is None:
+            return
+        self._await_results(caller)
         if self._loop.clock() >= self._reload_at:
             # Another process may have resumed a job.
             self._reload_at = self._loop.clock() + _RELOAD_SECONDS
             self._loaded -= active_pauses(list(self._pauses.values()), self._loop.wall_clock()).keys()
-        if caller is None or len(self._loaded) == len(caller.job_names):
+        if self._loaded.issuperset(list(caller.job_names)):
             return
-        self._executor = self._executor or self._loop.executor("metrics")
         for name in set(caller.job_names) - self._loaded:
             self._loaded.add(name)
-            self._executor.run(partial(self._load, ConfigMap(caller), name))
+            self._load_later(caller, name)
+
+    def _await_results(self, caller: Caller) -> None:
+        """Read the keys of each schedule whose start time has passed, at growing intervals until its run is done."""
+        now, awaited = self._loop.wall_clock(), {}
+        for path, schedule in self._schedules.copy().items():
+            if (declared := caller.schedules.get(schedule.name)) is None or declared.path != path:
+                del self._schedules[path]  # it was withdrawn or replaced
+                continue
+            before, at = self._awaited.get(path, (schedule, 0.0))
+            has_advanced, run = schedule.next != before.next, self._jobs.get(schedule.name)
+            if has_advanced and not (run and run.summary.state == DONE and run.summary.key >= period_key(before.next)):
+                self._load_later(caller, schedule.name, path)
+            late = now - schedule.next - schedule.start_delay
+            if not has_advanced and late >= _RESULT_SECONDS and not now < at <= now + _RELOAD_SECONDS:
+                at = now + min(late, _RELOAD_SECONDS)
+                self._load_later(caller, schedule.name, path)
+            awaited[path] = schedule, 0.0 if has_advanced else at
+        self._awaited = awaited
+
+    def _load_later(self, caller: Caller, name: str, *paths: str) -> None:
+        self._executor = self._executor or self._loop.executor("metrics")
+        self._executor.run(partial(self._load, CoordinatorStore(caller), name, *paths))
 
     def read(self) -> MetricsReading:
-        jobs = list(self._jobs.values())[::-1]
+        jobs = [run.summary for run in list(self._jobs.values())[::-1]]
         now, pauses = self._loop.wall_clock(), list(self._pauses.values())
         schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
         return super().read()._replace(jobs=jobs, schedules=schedules, paused=_paused(pauses, now))
 
-    def _load(self, config: ConfigMap, name: str) -> None:
+    def _load(self, store: CoordinatorStore, name: str, *paths: str) -> None:
+        """Read the keys of a job, after `paths`. The store passes each value to `_on_record`."""
         try:
-            self._on_record(pause_path(name), config.get(pause_path(name)))
-            if isinstance(key := config.get(NEWEST + name), str):
-                self._on_record(record_path(name, key), config.get(record_path(name, key)))
+            for path in paths:
+                store.read(path, False)
+            if not store.read(pause_path(name), False)[1]:
+                store.read(expired_pause_path(name), False)
+            if isinstance(key := store.read(NEWEST + name, False)[0], str):
+                store.read(record_path(name, key), False)
         except (Unavailable, QueueFull):
             self._loaded.discard(name)
         except (CoordError, ValueError) as error:
             _log.info("Cannot read the record of job %r for the metrics: %s", name, error)
 
-    def _on_record(self, path: str, value: object) -> None:
-        if (summary := summarize(path, value)) is not None:
-            self._loop.post(partial(self._remember, summary))
+    def _on_record(self, path: str, value: object, *revisions: int) -> None:
+        if (run := read_run(path, value, *revisions)) is not None:
+            self._loop.post(partial(self._remember, run))
         elif (schedule := read_schedule(path, value)) is not None:
             self._schedules[path] = schedule
-        elif (pause := read_pause(path, value)) is None:
-            self._pauses.pop(path, None)
-        elif path in self._pauses or len(self._pauses) < _JOBS_MAX:
+        elif (pause := read_pause(path, value)) is not None:
             self._pauses[path] = pause
+        elif (pause := self._pauses.pop(path, None)) is not None and pause.ends is not None and not pause.has_expired:
+            self._pauses[expired_pause_path(pause.name)] = pause._replace(has_expired=True)
 
-    def _remember(self, summary: JobSummary) -> None:
-        known = self._jobs.get(summary.name, summary)
+    def _remember(self, run: StoredRun) -> None:
         # The record of an older period must not replace that of a later run.
-        if summary.began >= known.began:
-            self._jobs[summary.name] = summary
-        if len(self._jobs) > _JOBS_MAX:
-            del self._jobs[min(self._jobs.values(), key=lambda job: job.began).name]
+        if run.position >= self._jobs.get(run.summary.name, run).position:
+            self._jobs[run.summary.name] = run
+        if len(self._jobs) > _JOBS_MAX + len(self._schedules):
+            scheduled = {schedule.name for schedule in list(self._schedules.values())}
+            others = (run for name, run in self._jobs.items() if name not in scheduled)
+            del self._jobs[min(others, key=lambda run: (run.summary.failures > 0, run.position)).summary.name]
 
     def _sample(self) -> Sample:
         return client_sample(self.current_counters())
@@ -177,7 +211,7 @@ class MemberReader(WorkerReader):
         locks, sessions = list(replica.machine.locks.records()), replica.machine.sessions
         # A member without a leader may not know the newest sessions.
         is_current = replica.core.leader is not None and len(sessions) <= _SESSIONS_MAX
-        jobs = job_summaries(replica)
+        jobs = job_summaries(replica, self._loop.wall_clock())
         return (
             super()
             .read()

@@ -141,7 +141,7 @@ class Counters:
     #: Events for per-name metrics. `coord.metrics.by_name` replaces this queue with one that has capacity.
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=0))
     #: Called with each job record or timetable that a caller reads or writes, on its thread, if the metrics need them.
-    record_listener: Callable[[str, object], None] | None = None
+    record_listener: Callable[..., None] | None = None
     #: Set by `coord.metrics.shared`: the function that wakes its thread, and whether it has seen every change.
     listener: Callable[[bool], None] | None = None
     published: bool = False

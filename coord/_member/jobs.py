@@ -1,4 +1,4 @@
-"""Summarizes each job from the job records in a member's copy of the config map.
+"""Summarizes each job from its records and its lock, in a member's copy of the state.
 
 The summaries are computed when they are requested, so writes cost nothing extra. Decoding every record would be too
 slow, so the result for each block of the key index is kept until a record in that block changes.
@@ -7,72 +7,39 @@ slow, so the result for each block of the key index is kept until a record in th
 from __future__ import annotations
 
 import threading
-from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from itertools import accumulate
 from operator import attrgetter
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_summary import (
-    DONE,
-    INTERRUPTED,
-    LOCK,
-    RECORDS,
-    RUNNING,
-    JobSummary,
-    record_path,
-    summarize,
-)
+from coord._consensus.wire.job_state import JobHolder, StoredRun, job_state, latest_run, read_run, recent_runs
+from coord._consensus.wire.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
+from coord._consensus.wire.owner_names import shown
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.
 _DECODED_MAX = 4096
 
-_began = attrgetter("began")
-
-
-class _JobRuns(NamedTuple):
-    """The data needed to summarize one job. It covers only the records in one block of the key index."""
-
-    last: JobSummary
-    last_success: float
-    #: When each run that is not done started, in ascending order.
-    started: list[float]
-    #: `failures[i]` counts the failed attempts of the runs from `started[i]` onward. The last element is 0.
-    failures: list[int]
-
 
 class _JobBlock:
     """The decoded records of one block of the key index."""
 
-    def __init__(self, store: ConfigStore, keys: tuple[str, ...]) -> None:
-        self._keys, self._rows = keys, store.packed_rows(keys)
-        #: The rows that can change in place. A record that is done is final until it is deleted.
-        self._unfinished: dict[str, bytes | None] = {}
-        by_name: dict[str, list[JobSummary]] = defaultdict(list)
-        for path, row in zip(keys, self._rows, strict=True):
-            run = None if row is None else _decode(path, unpack(row)[0])
-            if run is not None:
-                by_name[run.name].append(run)
-            if run is None or run.state != DONE:
-                self._unfinished[path] = row
-        self.runs = {name: _reduce(sorted(runs, key=_began)) for name, runs in by_name.items()}
+    def __init__(self, keys: tuple[str, ...], rows: list[bytes | None]) -> None:
+        self.keys, self.rows = keys, rows
+        by_name: dict[str, list[StoredRun]] = defaultdict(list)
+        for run in filter(None, map(_decode, keys, rows)):
+            by_name[run.summary.name].append(run)
+        self.runs = {name: recent_runs(runs) for name, runs in by_name.items()}
         #: Final for each job that has no records in other blocks.
-        self.summaries = {name: _summary([runs]) for name, runs in self.runs.items()}
-
-    def is_current(self, store: ConfigStore, keys: tuple[str, ...]) -> bool:
-        """Return whether the decoded records are still up to date. `keys` is the current block of the key index."""
-        if keys is self._keys:
-            return store.packed_rows(self._unfinished) == list(self._unfinished.values())
-        return keys == self._keys and store.packed_rows(keys) == self._rows
+        self.latest = {name: latest_run(runs) for name, runs in self.runs.items()}
 
 
 class JobIndex:
-    """Caches the job summaries of a store. Any thread may use it."""
+    """Caches the latest run of each job in a store. Any thread may use it."""
 
     def __init__(self, store: ConfigStore) -> None:
         self._store = store
@@ -82,9 +49,9 @@ class JobIndex:
         #: The steps that remain of the current scan, and the store's revision when that scan started.
         self._scan: Iterator[bool] = iter(())
         self._revision = 0
-        self._summaries: list[JobSummary] = []
+        self._latest: list[StoredRun] = []
 
-    def summaries(self) -> list[JobSummary]:
+    def latest_runs(self) -> list[StoredRun]:
         """Advance the scan unless another thread is already doing so, then return the last complete scan's result."""
         if self._updating.acquire(blocking=False):
             try:
@@ -93,21 +60,21 @@ class JobIndex:
                     next(self._scan, False)
             finally:
                 self._updating.release()
-        return self._summaries
+        return self._latest
 
     def _steps(self) -> Iterator[bool]:
-        """Scan all records and update the summaries. Yield each time the decoding limit for one call is reached."""
+        """Scan all records and update the result. Yield each time the decoding limit for one call is reached."""
         blocks, decoded = {}, 0
         for keys in self._store.key_blocks(RECORDS):
-            block = self._blocks.get(keys[0])
-            if block is None or not block.is_current(self._store, keys):
+            block, rows = self._blocks.get(keys[0]), self._store.packed_rows(keys)
+            if block is None or (block.keys, block.rows) != (keys, rows):
                 if decoded >= _DECODED_MAX:
                     yield True
                     decoded = 0
-                block, decoded = _JobBlock(self._store, keys), decoded + len(keys)
+                block, decoded = _JobBlock(keys, rows), decoded + len(keys)
             blocks[keys[0]] = block
         if decoded or len(blocks) != len(self._blocks):
-            self._blocks, self._summaries = blocks, _merge(blocks.values())
+            self._blocks, self._latest = blocks, _merge(blocks.values())
 
 
 class JobMember(Protocol):
@@ -117,67 +84,62 @@ class JobMember(Protocol):
     @property
     def job_index(self) -> JobIndex: ...
 
+    def group_time(self) -> int: ...
 
-def job_summaries(replica: JobMember) -> list[JobSummary]:
-    """Return a summary of each job, the most recently started first. Any thread may call this, and it never waits.
+
+def job_summaries(replica: JobMember, now: float) -> list[JobSummary]:
+    """Return the state of each job, the most recently active first. Any thread may call this, and it never waits.
 
     If thousands of records are new, as after a start, reading them takes several calls. Until then, the result is based
-    on the previous scan, and is empty at first.
+    on the previous scan, and is empty at first. `now` is a Unix timestamp.
     """
-    return [
-        job._replace(state=INTERRUPTED, failures=job.failures + 1)
-        if job.state == RUNNING and _is_interrupted(job, replica.machine)
-        else job
-        for job in replica.job_index.summaries()
-    ]
+    runs, holders = replica.job_index.latest_runs(), _holders(replica)
+    jobs: list[JobSummary | None] = []
+    for run in runs:
+        job: JobSummary | None = run.summary
+        if (holder := holders.pop(run.summary.name, None)) or run.summary.state == RUNNING:
+            is_outdated = run.state(holder) == INTERRUPTED and _has_changed(run, replica.machine.store)
+            job = job if is_outdated else job_state(run.summary.name, run, holder, now)
+        jobs.append(job)
+    return list(filter(None, [*(job_state(name, None, holder, now) for name, holder in holders.items()), *jobs]))
 
 
-def _is_interrupted(job: JobSummary, machine: Machine) -> bool:
-    if machine.locks.holders(LOCK + job.name):
-        return False
-    # A run that ends normally updates its record before it releases the lock, so read the record second.
-    path = record_path(job.name, job.key)
-    current = _decode(path, machine.store.value(path))
-    return current is not None and (current.state, current.began) == (RUNNING, job.began)
+def _holders(replica: JobMember) -> dict[str, JobHolder]:
+    now = replica.group_time()
+    return {
+        lock.name.removeprefix(LOCK): JobHolder(
+            shown(hold.owner), hold.session, hold.token, max(0, now - hold.granted_at) / NANOSECONDS
+        )
+        for lock in list(replica.machine.locks.records())
+        if lock.name.startswith(LOCK)
+        for hold in list(lock.holders.values())
+    }
 
 
-def _decode(path: str, value: bytes | None) -> JobSummary | None:
+def _has_changed(run: StoredRun, store: ConfigStore) -> bool:
+    current = store.get(record_path(run.summary.name, run.summary.key))
+    return current is None or current.revision != run.revision
+
+
+def _decode(path: str, row: bytes | None) -> StoredRun | None:
+    if row is None:
+        return None
+    value, revision, created, version, *_ = unpack(row)
     try:
-        return None if value is None else summarize(path, decode_value(value))
+        return read_run(path, decode_value(value), revision, created, version)
     except UnstorableValue:
         return None
 
 
-def _reduce(runs: list[JobSummary]) -> _JobRuns:
-    not_done = [run for run in runs if run.state != DONE]
-    failures = list(accumulate((run.unsuccessful_tries for run in reversed(not_done)), initial=0))
-    return _JobRuns(runs[-1], max(run.last_success for run in runs), [run.began for run in not_done], failures[::-1])
-
-
-def _merge(blocks: Collection[_JobBlock]) -> list[JobSummary]:
-    summaries: dict[str, JobSummary] = {}
+def _merge(blocks: Collection[_JobBlock]) -> list[StoredRun]:
+    latest: dict[str, StoredRun] = {}
     spread: set[str] = set()
     for block in blocks:
-        spread.update(filter(summaries.__contains__, block.summaries))
-        summaries.update(block.summaries)
-    parts: dict[str, list[_JobRuns]] = defaultdict(list)
+        spread.update(filter(latest.__contains__, block.latest))
+        latest.update(block.latest)
+    parts: dict[str, list[StoredRun]] = defaultdict(list)
     for block in blocks:
         for name in spread.intersection(block.runs):
-            parts[name].append(block.runs[name])
-    summaries.update({name: _summary(runs) for name, runs in parts.items()})
-    return sorted(summaries.values(), key=_began, reverse=True)
-
-
-def _summary(parts: list[_JobRuns]) -> JobSummary:
-    """Combine the records of one job into a summary.
-
-    The latest record alone is not enough. It omits runs that were given a different period key explicitly, and it
-    contains no history if an older release wrote it.
-    """
-    last = max((part.last for part in parts), key=_began)
-    last_success = max(part.last_success for part in parts)
-    failures = sum(part.failures[bisect_right(part.started, last_success)] for part in parts)
-    if last.last_success == last_success:
-        # Its own count includes the runs whose records have expired.
-        failures = max(failures, last.failures)
-    return last._replace(last_success=last_success, failures=failures)
+            parts[name] += block.runs[name]
+    latest.update({name: latest_run(runs) for name, runs in parts.items()})
+    return sorted(latest.values(), key=attrgetter("position"), reverse=True)

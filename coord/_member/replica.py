@@ -165,7 +165,7 @@ class Replica(EngineBase):
         start = load_log(identity.name, start, storage, options)
         self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
         self.job_index = JobIndex(self.machine.store)
-        self.schedule_index = ScheduleIndex(self.machine.store)
+        self.schedule_index = ScheduleIndex(self.machine.store, identity.name)
         self.shard_index = ShardIndex(self.machine)
         divergence = DivergenceCheck(self)
         self.snapshots = Snapshots(

@@ -18,6 +18,7 @@ from coord._consensus.raft.quorum import majority
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.job_pause import active_pauses
+from coord._consensus.wire.job_summary import RUNNING
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
 from coord._member import queries
@@ -61,9 +62,11 @@ def report_of(replica: Replica) -> dict[str, Any]:
     in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
     three_phase = [] if paxos is None else _three_phase_rows(paxos)
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
-    jobs = sorted(job_summaries(replica), key=lambda job: not job.failures)
+    jobs = sorted(job_summaries(replica, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
     schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
-    pauses = list(active_pauses(replica.schedule_index.pauses(), time.time()).values())
+    # The page marks a schedule as paused only if its pause is listed.
+    listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, replica.schedule_index.pauses()
+    pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
     shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
     report = {
         "node": core.name,
@@ -86,7 +89,7 @@ def report_of(replica: Replica) -> dict[str, Any]:
         "job_count": len(jobs),
         "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
         "schedule_count": len(schedules),
-        "pauses": [pause._asdict() for pause in pauses[:_ROWS_MAX]],
+        "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
         "pause_count": len(pauses),
         "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
         "shard_count": len(shards),

@@ -3,29 +3,56 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import chain
+from typing import Generic, TypeVar
 
 from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.job_usage import RETRY_DELAYS
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_pause import PAUSE_SUFFIX, Pause, read_pause
+from coord._consensus.wire.job_pause import Pause, is_pause_path, read_pause
 from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
 from coord._consensus.wire.timetable import SCHEDULES, SERVING
 from coord.errors import UnstorableValue
 
-#: Any client can write values under SCHEDULES, so these limits bound the work of one call.
-_KEYS_MAX, _ROW_BYTES_MAX = 10_000, 2048
+T = TypeVar("T")
+
+#: Any client can write these keys, so the limits bound the work of one call. Later calls decode the remaining keys.
+_DECODED_MAX, _ROW_BYTES_MAX = 10_000, 4096
+
+
+class _Decoder(Generic[T]):
+    """Decodes the keys that have changed since its last call."""
+
+    def __init__(self, store: ConfigStore, read: Callable[[str, object], T | None]) -> None:
+        self._store, self._read = store, read
+        #: The packed row and its result, by config key.
+        self._known: dict[str, tuple[bytes | None, T | None]] = {}
+        #: Whether the last call decoded all keys.
+        self.is_complete = True
+
+    def decode(self, keys: list[str]) -> list[T]:
+        known, decoded, left = self._known, {}, _DECODED_MAX
+        for key, row in zip(keys, self._store.packed_rows(keys), strict=True):
+            entry = known.get(key)
+            if (entry is None or entry[0] != row) and (left := left - 1) >= 0:
+                value = None if row is None or len(row) > _ROW_BYTES_MAX else _value(unpack(row)[0])
+                entry = row, self._read(key, value)
+            if entry is not None:
+                decoded[key] = entry
+        self._known, self.is_complete = decoded, left >= 0
+        return [result for _, result in decoded.values() if result is not None]
 
 
 class ScheduleIndex:
-    """Caches the decoded schedules of a store. Any thread may use it."""
+    """Caches the decoded schedules and pauses of a store. Any thread may use it."""
 
-    def __init__(self, store: ConfigStore) -> None:
+    def __init__(self, store: ConfigStore, host: str | None = None) -> None:
+        """Create an index. `host` is the member's name."""
         self._store = store
-        #: By config key and packed row.
-        self._decoded: dict[tuple[str, bytes | None], StoredSchedule | None] = {}
+        self._schedules, self._pauses = _Decoder(store, read_schedule), _Decoder(store, partial(read_pause, host=host))
         #: The store's revision and the jobs at the last call of `summaries`, its result, and until when that is valid.
         self._last: tuple[object, list[ScheduleSummary], float] = None, [], -math.inf
 
@@ -34,34 +61,23 @@ class ScheduleIndex:
         state, (known, summaries, valid_until) = (self._store.revision, jobs), self._last
         if state != known or now > valid_until:
             # The workers of one release have equal values.
-            serving = map(_value, {self._store.value(key) for key in islice(self._keys(SERVING), _KEYS_MAX)})
+            serving = map(_value, {self._store.value(key) for key in self._keys(SERVING)})
             summaries = summarize_schedules(self.schedules(), jobs, now, self.pauses(), serving)
             first_due = min((summary.next for summary in summaries), default=math.inf)
-            self._last = state, summaries, first_due if now <= first_due else -math.inf
+            is_final = now <= first_due and self._schedules.is_complete and self._pauses.is_complete
+            self._last = state, summaries, first_due if is_final else -math.inf
         return summaries
 
     def schedules(self) -> list[StoredSchedule]:
-        """Return every stored schedule. Only the keys that changed since the last call are decoded."""
-        keys, known = list(islice(self._keys(SCHEDULES), _KEYS_MAX)), self._decoded
-        entries = zip(keys, self._store.packed_rows(keys), strict=True)
-        self._decoded = decoded = {entry: known[entry] if entry in known else _decode(*entry) for entry in entries}
-        return list(filter(None, decoded.values()))
+        """Return every stored schedule."""
+        return self._schedules.decode(list(self._keys(SCHEDULES)))
 
     def pauses(self) -> list[Pause]:
-        """Return the last pause of each job, even if it is over."""
-        keys = list(islice((key for key in self._keys(RETRY_DELAYS) if key.endswith(PAUSE_SUFFIX)), _KEYS_MAX))
-        return list(filter(None, map(read_pause, keys, map(_small_value, self._store.packed_rows(keys)))))
+        """Return every stored pause, even if it is over."""
+        return self._pauses.decode(list(filter(is_pause_path, self._keys(RETRY_DELAYS))))
 
     def _keys(self, prefix: str) -> Iterator[str]:
         return chain.from_iterable(self._store.key_blocks(prefix))
-
-
-def _decode(path: str, row: bytes | None) -> StoredSchedule | None:
-    return read_schedule(path, _small_value(row))
-
-
-def _small_value(row: bytes | None) -> object:
-    return None if row is None or len(row) > _ROW_BYTES_MAX else _value(unpack(row)[0])
 
 
 def _value(encoded: bytes | None) -> object:

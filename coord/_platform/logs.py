@@ -18,11 +18,13 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
+from types import TracebackType
 
 from coord._platform import uwsgi
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.strings import printable, printable_lines
+from coord._platform.tracebacks import application_traceback
 
 #: Maximum number of queued messages. Further messages are dropped and counted.
 WAITING_MAX = 1000
@@ -61,11 +63,11 @@ class Log:
         self._emit(logging.ERROR, message, args, fields, sys.exc_info()[1])
 
     def failure(self, error: BaseException, message: str, *args: object) -> None:
-        """Log an exception of the application's function.
+        """Log an exception of the application's function, with a traceback that starts in that function.
 
         The handlers run in a copy of the current context, where error trackers keep their tags and breadcrumbs.
         """
-        self._emit(logging.ERROR, message, args, {}, error, copy_context())
+        self._emit(logging.ERROR, message, args, {}, error, copy_context(), application_traceback(error))
 
     def _emit(
         self,
@@ -75,12 +77,13 @@ class Log:
         fields: dict[str, object],
         error: BaseException | None = None,
         context: Context | None = None,
+        trace: TracebackType | None = None,
     ) -> None:
         logger = self._logger
         if not logger.isEnabledFor(level):
             return
         caller = sys._getframe(2)
-        raised = None if error is None else (type(error), error, error.__traceback__)
+        raised = None if error is None else (type(error), error, trace or error.__traceback__)
         place = (caller.f_code.co_filename, caller.f_lineno)
         if args and message.startswith("%s: "):
             fields.setdefault("node", args[0])

@@ -59,6 +59,14 @@ def split_list(text: str) -> list[str]:
     return [item for part in re.split(r"[,\r\n]", text) if (item := part.strip())]
 
 
+def shortened(text: str, length: int, marker: str = "...") -> str:
+    """Return `text`, or its start and its end around `marker` if it has more than `length` characters."""
+    if len(text) <= length:
+        return text
+    start = (length - len(marker)) // 2
+    return text[:start] + marker + text[start + len(marker) - length :]
+
+
 def printable(text: str) -> str:
     """Return `text` with control characters and other non-printable characters replaced by Python escape sequences."""
     if text.isprintable():

@@ -132,12 +132,12 @@ def _show(store: JobStore, args: argparse.Namespace) -> int:
 
 
 def _pause(store: JobStore, args: argparse.Namespace) -> int:
-    attempts = find_job(store, args.name).attempts
+    job = find_job(store, args.name).summary
     pause = operations.pause(store, args.name, _operator(), args.duration, args.reason)
     lines = [f"{args.name} is paused until {job_output.pause_end(pause)}."]
-    if attempts and attempts[0].state == RUNNING:
-        lines.append(f"Its run in {attempts[0].worker} continues. `coord job cancel` ends it.")
-    return _report(args, pause._asdict(), *lines)
+    if job is not None and job.state == RUNNING:
+        lines.append(f"Its run in {job.by} continues. `coord job cancel` ends it.")
+    return _report(args, pause.as_json(), *lines)
 
 
 def _resume(store: JobStore, args: argparse.Namespace) -> int:
@@ -160,11 +160,11 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
 
 
 def _cancel(store: JobStore, args: argparse.Namespace) -> int:
-    attempt = operations.cancel(store, args.name, _operator())
+    worker, key = operations.cancel(store, args.name, _operator())
     return _report(
         args,
-        {"name": args.name, "key": attempt.key, "worker": attempt.worker},
-        f"The run of {args.name} for {attempt.key} in {attempt.worker} was cancelled.",
+        {"name": args.name, "key": key, "worker": worker},
+        f"The run of {args.name}{f' for {key}' if key else ''} in {worker} was cancelled.",
         "It counts as failed, and may be retried unless the job is paused.",
         "A regular function is not interrupted, but it has lost the job's lock.",
     )

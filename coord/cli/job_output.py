@@ -26,7 +26,7 @@ def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[
         "name": name,
         "state": job.state,
         "schedule": job.schedule and job.schedule._asdict(),
-        "pause": job.pause and job.pause._asdict(),
+        "pause": job.pause and job.pause.as_json(),
         "workers": job.workers,
         "attempts": [attempt._asdict() for attempt in job.attempts[:attempts_max]],
     }
@@ -45,6 +45,8 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
 def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     yield f"job:       {name}"
     yield f"state:     {job.state}"
+    if (run := job.summary) is not None and run.state == RUNNING and not run.key:
+        yield f"running:   in {run.by} since {_local(run.began)}, without a record"
     if (pause := job.pause) is not None:
         yield f"paused:    by {pause.by}, from {_local(pause.since)} until {pause_end(pause)}"
         yield from [f"reason:    {pause.reason}"] if pause.reason else []
@@ -70,7 +72,7 @@ def attempt_lines(attempt: Attempt) -> Iterator[str]:
 
 
 def pause_end(pause: Pause) -> str:
-    return "it is resumed" if pause.until is None else _local(pause.until)
+    return "it is resumed" if pause.ends is None else _local(pause.ends)
 
 
 def _next_due(schedule: ScheduleSummary, state: str) -> str:

@@ -11,13 +11,15 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
+from coord._consensus.wire.job_state import JobHolder
 from coord._features.calls.caller import caller_of
+from coord._features.calls.config_writes import Entry
 from coord._features.calls.revocation import CANNOT_REVOKE
 from coord._features.jobs.records import LOCK, timestamp
 from coord._features.jobs.rules import Period, Update
-from coord._features.jobs.store import CoordinatorStore, JobHolder, JobStore
+from coord._features.jobs.store import CoordinatorStore, JobStore
 from coord._platform.clock import clock
-from coord.cli.control import client_of, client_settings, endpoints_of
+from coord.cli.control import client_of, client_settings, data_dir_of, endpoints_of
 from coord.cli.output import complain
 from coord.cli.reading import reader_of
 from coord.cli.remote import start_client
@@ -39,9 +41,9 @@ def job_store_of(args: argparse.Namespace, *, read_only: bool = False) -> Iterat
             client.stop()
     elif read_only:
         with reader_of(args) as reader:
-            yield ControlStore.on(reader)
+            yield ControlStore.on(reader, is_local=data_dir_of(args) is not None)
     else:
-        yield ControlStore(partial(client_of, args))
+        yield ControlStore(partial(client_of, args), is_local=data_dir_of(args) is not None)
 
 
 class _ClientStore(CoordinatorStore):
@@ -64,9 +66,9 @@ class ControlStore:
         self._connect, self._is_local = connect, is_local
 
     @classmethod
-    def on(cls, client: ControlClient) -> ControlStore:
+    def on(cls, client: ControlClient, *, is_local: bool = False) -> ControlStore:
         """Return a store that uses an open connection."""
-        return cls(lambda: nullcontext(client))
+        return cls(lambda: nullcontext(client), is_local=is_local)
 
     @cached_property
     def _status(self) -> Any:
@@ -82,6 +84,10 @@ class ControlStore:
     @property
     def host(self) -> str | None:
         return self.name if self._is_local else None
+
+    @property
+    def only_host(self) -> str | None:
+        return self.host if len(self._status["members"]) == 1 else None
 
     @property
     def protocol_version(self) -> int:
@@ -106,6 +112,14 @@ class ControlStore:
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
         return self._list("items", prefix)
 
+    def entries(self, prefix: str) -> Iterable[Entry]:
+        if self.supports("entries"):
+            return [Entry(*fields) for fields in self._list("entries", prefix)]
+        keys = [key for page in self._list("ls", prefix) for key in page]
+        with self._connect() as client:
+            found = [client.call("get", ANSWER_SECONDS, key=key, linearizable=False) for key in keys]
+        return [Entry(**fields) for fields in found if fields is not None]
+
     def delete(self, path: str, revision: int | None = None) -> None:
         self._call("delete", key=path, revision=revision)
 
@@ -125,9 +139,17 @@ class ControlStore:
             self.commit(update, fenced=True)
 
     def holder(self, name: str) -> JobHolder | None:
-        locks = (lock for page in self._list("locks", LOCK + name) for lock in page if lock["name"] == LOCK + name)
-        holds = (hold for lock in locks for hold in lock["holders"])
-        return next((JobHolder(hold["owner"], int(hold["session"], 16), hold["token"]) for hold in holds), None)
+        return self.holders(name).get(name)
+
+    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
+        return {
+            lock["name"].removeprefix(LOCK): JobHolder(
+                one["owner"], int(one["session"], 16), one["token"], one["held_s"]
+            )
+            for page in self._list("locks", LOCK + prefix)
+            for lock in page
+            for one in lock["holders"]
+        }
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         if not self.supports("revoke"):

@@ -1,6 +1,6 @@
 """`coord once ls`: lists job runs, and the next due time of each schedule.
 
-It only reads config keys, so the member need not know about schedules, and may be stopped.
+It only reads config keys and locks, so the member need not know about schedules, and may be stopped.
 """
 
 from __future__ import annotations
@@ -11,16 +11,18 @@ from typing import Any
 
 from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord._consensus.wire.job_summary import RECORDS, JobSummary, summarize
+from coord._consensus.wire.job_state import JobHolder, job_state
+from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.timetable import SCHEDULES, period_key
-from coord._features.jobs.listing import LATE_SECONDS, items_of, schedules_of
+from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
+from coord.cli.control import data_dir_of
 from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, print_json, table
 from coord.cli.reading import reader_of
 
 #: Record fields that only `coord job` reports.
-_OMITTED = "crashes", "delay", "earlier", "traceback", "triggered_by"
+_OMITTED = "crashes", "delay", "earlier", "revision", "success_revision", "traceback", "triggered_by"
 #: The record fields to show for a schedule that has no record. This state is never stored.
 _NO_RECORD = {
     "state": "scheduled",
@@ -36,16 +38,20 @@ _NO_RECORD = {
 
 def ls(args: argparse.Namespace) -> int:
     with reader_of(args) as client:
-        store = ControlStore.on(client)
-        runs = [
-            (run, record) for path, record in items_of(store, RECORDS, args.name) if (run := summarize(path, record))
-        ]
-        schedules = {one.name: one for one in _read_schedules(store, args.name, [run for run, _ in runs])}
+        store, runs, jobs = ControlStore.on(client, is_local=data_dir_of(args) is not None), [], []
+        for name, job in _read_runs(store, args.name).items():
+            last = job.last()
+            jobs.append(job_state(name, last, job.holder, store.now()))
+            for run, path, record in job.records:
+                state = run.state(job.holder if last and run.summary.key == last.summary.key else None)
+                runs.append((path, run.summary._replace(state=state), record))
+        schedules = {one.name: one for one in _read_schedules(store, args.name, jobs)}
+    listed = [(run, record) for _, run, record in sorted(runs, key=lambda row: row[0])]
     if args.output == "json":
-        print_json(_entries(runs, schedules))
+        print_json(_entries(listed, schedules))
         return OK
     header = ("NAME", "KEY", "STATE", "TRIES", "BY", "BEGAN", "TOOK", "ERROR")
-    lines = table(header, [_run_row(run) for run, _ in runs], frozenset(("TRIES", "TOOK")))
+    lines = table(header, [_run_row(run) for run, _ in listed], frozenset(("TRIES", "TOOK")))
     if schedules:
         rows = [_schedule_row(one) for one in schedules.values()]
         lines += ["", *table(("SCHEDULE", "WHEN", "TZ", "NEXT", "OVERDUE"), rows)]
@@ -54,19 +60,34 @@ def ls(args: argparse.Namespace) -> int:
     return OK
 
 
-def _read_schedules(store: ControlStore, name: str | None, runs: list[JobSummary]) -> list[ScheduleSummary]:
+def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
     try:
-        return schedules_of(store, name, runs)
+        return runs_of(store, name)
     except CommandError as error:
-        if error.code != FAILED or isinstance(error, Unreachable):
-            raise
+        _raise_unless_refused(error)
+        # Earlier releases needed no permission for the jobs' locks. Assume that every lock is held.
+        jobs = {job: JobRuns(records, JobHolder("", 0, 0, 0.0)) for job, records in records_of(store, name).items()}
+        complain(f"Interrupted runs may be shown as running, because the jobs' locks cannot be read: {error}")
+        return jobs
+
+
+def _read_schedules(store: ControlStore, name: str | None, jobs: list[JobSummary | None]) -> list[ScheduleSummary]:
+    try:
+        return schedules_of(store, name, jobs)
+    except CommandError as error:
+        _raise_unless_refused(error)
         # The client may have permission to read only the job records.
         complain(f"Schedules are not listed, because {SCHEDULES} cannot be read: {error}")
         return []
 
 
+def _raise_unless_refused(error: CommandError) -> None:
+    if error.code != FAILED or isinstance(error, Unreachable):
+        raise error
+
+
 def _entries(runs: list[tuple[JobSummary, Any]], schedules: dict[str, ScheduleSummary]) -> list[dict[str, Any]]:
-    entries = [{"name": run.name, "key": run.key, **record} for run, record in runs]
+    entries = [{"name": run.name, "key": run.key, **record, "state": run.state} for run, record in runs]
     for name in sorted(schedules.keys() - {run.name for run, _ in runs}):
         entries.append({"name": name, "key": period_key(schedules[name].next), **_NO_RECORD})
     for entry in entries:

@@ -18,7 +18,6 @@ from coord._features.jobs.rules import Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS
 from coord._features.work import Work, WorkCall
-from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, wait_in_slices
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn
@@ -27,8 +26,6 @@ from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 if TYPE_CHECKING:
     from coord._features.hold import Hold
     from coord._features.jobs.definition import Schedule
-
-_log = Log("coord.jobs")
 
 
 def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
@@ -62,11 +59,8 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
     except (ValueError, OverflowError) as error:
         raise ConfigurationError(str(error)) from None
 
-    def report(error: BaseException) -> None:
-        _log.failure(error, "Schedule %r: the run for %s failed.", name, run.key)
-
     def call(hold: Hold) -> None:
-        schedule.call(at, hold, run, WorkCall(caller, Work("schedule", name), hold.check, report))
+        schedule.call(at, hold, run, WorkCall(caller, Work("schedule", name), hold.check, run.log_failure))
 
     ended = ReentrantEvent()
     run.on_cancel = ended.set  # a cancelled run has ended, even if its function never returns

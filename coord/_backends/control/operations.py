@@ -215,6 +215,12 @@ def _items(request: ControlRequest, prefix: str) -> None:
         request.send(pair)
 
 
+@_operation("entries")
+def _entries(request: ControlRequest, prefix: str) -> None:
+    for entry in CoordinatorStore(request.caller).entries(prefix):
+        request.send((entry.key, entry.value, entry.revision, entry.created, entry.version, entry.session))
+
+
 @_operation("watch")
 def _watch(request: ControlRequest, prefix: str, from_revision: int | None, initial: bool) -> None:
     watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)

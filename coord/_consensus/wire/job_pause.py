@@ -1,45 +1,84 @@
-"""Reads the config key that records the last pause or resume of a job. `coord._features.jobs.operations` writes it."""
+"""Reads and formats the config keys that record the last pause of a job. `coord._features.jobs.operations` writes them.
+
+A timed pause ends when its key expires, so no machine compares its own clock with the writer's. To a worker of 0.3.0,
+it looks like a pause without an end. A second key keeps the pause on record afterwards.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from coord._consensus.machine.job_usage import RETRY_DELAYS
 from coord._consensus.wire.job_summary import number_in, text_in
 
-#: The key is under the job's retry delays, so that it needs no new permission and counts towards the quota for jobs.
-#: It is one level deeper, because earlier releases delete unknown retry delays.
-PAUSE_SUFFIX = "/!/paused!"
+#: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.
+#: They are one level deeper, because earlier releases delete unknown retry delays. That is also where the job NAME/!
+#: has its retry delays, but an encoded period key never contains "!".
+_SUFFIXES = _PAUSED, _EXPIRED = "/!/paused!", "/!/expired!"
 
 
 class Pause(NamedTuple):
-    """A pause of a job. Times are Unix timestamps."""
+    """A pause of a job. Times are Unix timestamps from the writer's clock."""
 
     name: str
     by: str
     reason: str
     since: float
-    #: When the pause ends by itself; None if it lasts until a resume.
+    #: A deadline for the reader's own clock. None if only a change or the expiry of the pause's key ends the pause.
     until: float | None
-    #: Who resumed the job, at the time `until`; "" if it has not been resumed.
+    #: When the pause ends or has ended, for display; None if it lasts until a resume.
+    ends: float | None
+    #: Who resumed the job, at the time `ends`; "" if it has not been resumed.
     resumed_by: str = ""
+    #: This is the copy that outlives a timed pause. It applies only if the pause's own key is gone.
+    has_expired: bool = False
 
     def is_active(self, now: float) -> bool:
-        return not self.resumed_by and (self.until is None or now < self.until)
+        return not (self.resumed_by or self.has_expired) and (self.until is None or now < self.until)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the fields that commands and the status page report, and that 0.3.0 stores."""
+        who = {"name": self.name, "by": self.by, "reason": self.reason}
+        return {**who, "since": self.since, "until": self.ends, "resumed_by": self.resumed_by}
+
+    def as_expiring(self, host: str | None) -> dict[str, Any]:
+        """Return the value of a key whose TTL ends the pause. The machine `host` may also use its clock."""
+        return self.as_json() | {"until": None, "ends": self.ends, "host": host}
 
 
 def pause_path(name: str) -> str:
-    return RETRY_DELAYS + name + PAUSE_SUFFIX
+    return RETRY_DELAYS + name + _PAUSED
 
 
-def read_pause(path: str, value: object) -> Pause | None:
-    """Return the pause that is stored at the config key `path`, or None if the key has no valid pause."""
-    if not (isinstance(value, dict) and path.startswith(RETRY_DELAYS) and path.endswith(PAUSE_SUFFIX)):
+def expired_pause_path(name: str) -> str:
+    return RETRY_DELAYS + name + _EXPIRED
+
+
+def is_pause_path(path: str) -> bool:
+    return path.endswith(_SUFFIXES) and path.startswith(RETRY_DELAYS)
+
+
+def read_pause(path: str, value: object, host: str | None = None) -> Pause | None:
+    """Return the pause that is stored at the config key `path`, or None if the key has no valid pause.
+
+    `host` is the name of the member on the reader's machine, if any. TTLs stand still while no member is running, so
+    the machine of a single-member group also measures its own pauses with its clock.
+    """
+    if not (isinstance(value, dict) and is_pause_path(path)) or (since := number_in(value.get("since"))) is None:
         return None
-    name, since = path[len(RETRY_DELAYS) : -len(PAUSE_SUFFIX)], number_in(value.get("since"))
     by, reason, resumed_by = (text_in(value.get(field)) for field in ("by", "reason", "resumed_by"))
-    return None if since is None else Pause(name, by, reason, since, number_in(value.get("until")), resumed_by)
+    until = number_in(value.get("until"))
+    ends = number_in(value.get("ends", until))
+    if host is not None and value.get("host") == host:
+        until = ends
+    name = path.removeprefix(RETRY_DELAYS).rpartition("/!/")[0]
+    return Pause(name, by, reason, since, until, ends, resumed_by, path.endswith(_EXPIRED))
+
+
+def last_pauses(pauses: Iterable[Pause | None]) -> dict[str, Pause]:
+    """Return the last pause of each job, by name. It may be over."""
+    return {pause.name: pause for pause in sorted(filter(None, pauses), key=lambda pause: not pause.has_expired)}
 
 
 def active_pauses(pauses: Iterable[Pause | None], now: float) -> dict[str, Pause]:

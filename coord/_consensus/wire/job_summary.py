@@ -8,6 +8,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from coord._consensus.machine.job_usage import RECORDS as RECORDS
+from coord._platform.strings import shortened
 
 #: The prefix of a job's lock. The job's name follows.
 LOCK = "once:"
@@ -43,11 +44,6 @@ class JobSummary(NamedTuple):
     began: float
     ended: float | None
     error: str
-
-    @property
-    def unsuccessful_tries(self) -> int:
-        """The number of failed or interrupted attempts in the current period."""
-        return 0 if self.state == DONE else self.tries - (self.state == RUNNING)
 
 
 def record_path(name: str, key: str) -> str:
@@ -94,5 +90,5 @@ def number_in(value: object) -> float | None:
 
 
 def text_in(value: object) -> str:
-    """Return a string field of a record, truncated, or "" if the value is not a string."""
-    return value[:TEXT_LENGTH_MAX] if isinstance(value, str) else ""
+    """Return a string field of a record, shortened, or "" if the value is not a string."""
+    return shortened(value, TEXT_LENGTH_MAX) if isinstance(value, str) else ""

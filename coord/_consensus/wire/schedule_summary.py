@@ -6,11 +6,11 @@ Workers store the due times, so a reader needs no time zone database.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
-from coord._consensus.wire.job_pause import Pause
+from coord._consensus.wire.job_pause import Pause, last_pauses
 from coord._consensus.wire.job_summary import RUNNING, JobSummary
 from coord._consensus.wire.timetable import SCHEDULES, period_key
 
@@ -89,13 +89,13 @@ def summarize_schedules(
     stored: Iterable[StoredSchedule | None],
     jobs: Iterable[JobSummary],
     now: float,
-    pauses: Sequence[Pause] = (),
+    pauses: Iterable[Pause] = (),
     serving: Iterable[object] = (),
 ) -> list[ScheduleSummary]:
     """Return a summary of each job that has a schedule, ordered by name. See `current_schedules` for `serving`."""
     by_name, summaries = {job.name: job for job in jobs}, []
     # A job is overdue only from the end of its pause.
-    resumed_at = {pause.name: math.inf if pause.is_active(now) else pause.until or 0.0 for pause in pauses}
+    resumed_at = {name: _end_of(pause, now) for name, pause in last_pauses(pauses).items()}
     for name, (_, when, tz, due, _, following, _, delay) in sorted(current_schedules(stored, serving).items()):
         job = by_name.get(name)
         # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
@@ -103,6 +103,13 @@ def summarize_schedules(
         overdue = max(0.0, now - max(deadline, resumed_at.get(name, 0.0)))
         summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0))
     return summaries
+
+
+def _end_of(pause: Pause, now: float) -> float:
+    if pause.is_active(now):
+        return math.inf
+    # An end in the future comes from a clock that is ahead, and must not silence the alert.
+    return pause.ends if pause.ends is not None and pause.ends <= now else 0.0
 
 
 def _is_first_attempt(job: JobSummary, due: float) -> bool:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+from coord._consensus.wire.job_state import StoredRun, revision_in
 from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, RUNNING, number_in, summarize, text_in
+from coord._platform.strings import shortened
 
-#: A record keeps this many earlier attempts, and this many characters from the end of each traceback.
-EARLIER_MAX, TRACEBACK_LENGTH_MAX = 4, 2000
+#: A record keeps this many earlier attempts, and this many characters of each error and traceback.
+EARLIER_MAX, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX = 4, 200, 2000
 #: The record fields that can be large. They are omitted if a quota leaves no room for them.
 DETAILS = "earlier", "traceback"
 _KEPT_FIELDS = "state", "tries", "by", "began", "ended", "error", "traceback", "triggered_by"
@@ -34,22 +37,35 @@ class Attempt(NamedTuple):
 
 def attempts_in(path: str, record: object) -> list[Attempt]:
     """Return the attempts of the record at the config key `path`, oldest first. Malformed attempts are skipped."""
+    return [attempt for _, attempt in _attempts(path, record)]
+
+
+def ordered_attempts(records: Iterable[tuple[StoredRun, str, object]]) -> list[Attempt]:
+    """Return the attempts of one job, newest first. Each record is passed as its run, its config key and its value."""
     found = []
+    for run, path, record in records:
+        position = run.created  # earlier releases store no revision with an attempt
+        for fields, attempt in _attempts(path, record):
+            position = min(run.position, run.position if fields is record else max(position, revision_in(fields)))
+            found.append(((position, *run.order[1:], attempt.number), attempt))
+    return [attempt for _, attempt in sorted(found, key=lambda pair: pair[0], reverse=True)]
+
+
+def history_after(record: dict[str, Any], position: int) -> list[Any]:
+    """Return the `earlier` field for the attempt that follows `record`, which has the position `position`."""
+    latest = {field: record[field] for field in _KEPT_FIELDS if field in record} | {"revision": position}
+    return [*_earlier(record), latest][-EARLIER_MAX:]
+
+
+def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
     for fields in [*_earlier(record), record] if isinstance(record, dict) else ():
         if (run := summarize(path, fields)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
-            details = str(fields.get("traceback", ""))[-TRACEBACK_LENGTH_MAX:], text_in(fields.get("triggered_by"))
+            traceback = shortened(str(fields.get("traceback", "")), TRACEBACK_LENGTH_MAX)
             delay = number_in(fields.get("retry")) if state == FAILED else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay
-            found.append(
-                Attempt(run.key, run.tries, state, run.by, run.began, run.ended, run.error, *details, retry_at)
-            )
-    return found
-
-
-def history_after(record: dict[str, Any]) -> list[Any]:
-    """Return the `earlier` field for the attempt that follows `record`."""
-    return [*_earlier(record), {field: record[field] for field in _KEPT_FIELDS if field in record}][-EARLIER_MAX:]
+            details = run.error, traceback, text_in(fields.get("triggered_by")), retry_at
+            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details)
 
 
 def _earlier(record: dict[str, Any]) -> list[Any]:

@@ -35,17 +35,19 @@ class Batcher:
         self._queue: deque[_Part] = deque()
         self._in_flight = False
 
-    def commit(self, transaction: Transaction) -> None:
-        """Block and raise like `Transaction.commit`."""
+    def commit(self, transaction: Transaction) -> int:
+        """Block, return and raise like `Transaction.commit`."""
         caller, waiter, (compares, operations) = self._caller, self._loop.waiter(), changes_of(transaction)
         self._loop.post(partial(self._add, _Part(compares, operations, caller.deadline(self._loop, None), waiter.done)))
         if not waiter.wait(caller.default_timeout):
             raise caller.no_answer(False, None)
         if isinstance(waiter.answer, CoordError):
             raise copy_error(waiter.answer)
-        if waiter.answer[0] != replies.OK:
+        reply = waiter.answer
+        if reply[0] != replies.OK:
             # The batch had no effect, and any part may be the cause.
-            outcome(caller.write(commands.transaction, (compares, operations), None), caller.view.config)
+            reply = caller.write(commands.transaction, (compares, operations), None)
+        return outcome(reply, caller.view.config)[1]
 
     # -- on the loop's thread
 

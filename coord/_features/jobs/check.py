@@ -195,7 +195,7 @@ class ScheduleCheck:
 
         def report(error: BaseException) -> None:
             if not run.is_cancelled:
-                _log.failure(error, "Schedule %r: the run for %s %s.", schedule.name, run.key, ending or "failed")
+                run.log_failure(error, ending)
 
         def call(hold: Hold) -> None:
             nonlocal ending

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
+from coord._consensus.wire.job_pause import is_pause_path
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import rules
@@ -77,7 +78,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
     """
     if period.explicit and period.attempts == 1 and not full:
         return 0  # The clock may have jumped, and a key whose record is deleted could run again.
-    host = _only_host(caller) if by_clock and _is_first_run(caller, period.name) else None
+    host = only_host(caller) if by_clock and _is_first_run(caller, period.name) else None
     is_capped = not period.explicit and period.attempts != 1
     is_due = is_capped and zlib.crc32(period.key.encode()) % _PERIODS_PER_CLEANUP == 0
     if not (full or is_due or host):
@@ -114,7 +115,7 @@ def _is_first_run(caller: Caller, name: str) -> bool:
     return True
 
 
-def _only_host(caller: Caller) -> str | None:
+def only_host(caller: Caller) -> str | None:
     """Return the name of this machine's member if it is the group's only member, and None otherwise.
 
     In a larger group, members keep running and TTLs are reliable, whereas a single machine's clock may be wrong.
@@ -131,7 +132,7 @@ def _list(caller: Caller, period: Period) -> _JobEntries:
         found = {}
         for key, stored in caller.config().range(f"{prefix}{period.name}/")[1]:
             path = RECORDS + key.removeprefix(prefix)
-            if job_of(path)[0] == period.name and path != period.path:
+            if job_of(path)[0] == period.name and path != period.path and not is_pause_path(key):
                 found[path] = entry_of(key, stored, cluster_time)
         return found
 

@@ -18,14 +18,16 @@ from coord._client.lease import REVOKED
 from coord._client.lock_request import LockRequest
 from coord._features.hold import Hold, end_of, give_up, lapse, reason_of, request_of
 from coord._features.jobs import rules
+from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
-from coord._features.jobs.stacks import stack_of, traceback_of
+from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, abandon, gate_notice
 from coord._platform.logs import Log
 from coord._platform.shutdown import in_exit_handler
+from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord.errors import (
     AlreadyHeld,
@@ -103,6 +105,8 @@ class JobInvocation:
         #: The thread under which `stop` sees this run, from `enter` until `finish`.
         self._thread: int | None = None
         self._started_at = 0.0
+        #: Whether `log_failure` has reported the run's result.
+        self._is_logged = False
 
     @property
     def is_cancelled(self) -> bool:
@@ -199,6 +203,7 @@ class JobInvocation:
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
+                _log.info("Job %r started attempt %d for period %r.", self._period.name, self._attempt, self.key)
                 self._watch_for_revocation()
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
@@ -225,6 +230,10 @@ class JobInvocation:
             try:
                 if self.outcome == RAN:
                     self._count_run(failed=error is not None or self.is_cancelled)
+                    if self.is_cancelled:
+                        self._report_revocation()
+                    else:
+                        self._log_result(error)
                     if error is None:
                         self._record_success()
                     elif not self.is_cancelled:
@@ -232,6 +241,20 @@ class JobInvocation:
             finally:
                 self.move_to(None)
                 self._release()
+
+    def log_failure(self, error: BaseException, ending: str = "") -> None:
+        """Log the exception of a run that has no caller to receive it. Never blocks.
+
+        `ending` says what happened if the function itself has not failed.
+        """
+        self._is_logged = True
+        # As a float, the attempt number does not exempt the message from the limit on repeats.
+        _log.failure(
+            error,
+            "Schedule %r: the run for %s %s. This was attempt %.0f, which took %.3f s. %s",
+            *(self._period.name, self.key, ending or "failed", float(self._attempt), self._seconds()),
+            self._outlook(is_recorded=self._hold.held()),
+        )
 
     def abandon(self) -> None:
         """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
@@ -267,10 +290,18 @@ class JobInvocation:
     def _on_revoked(self) -> None:
         """End a revoked run although its function may continue. The operator's command has recorded the failure."""
         if self._end_lock.acquire(blocking=False):
-            _log.warning("Job %r was cancelled in period %r.", self._period.name, self.key)
             self._count_run(failed=True)
             self.move_to(None)
             self.on_cancel()
+            self._report_revocation()
+
+    def _report_revocation(self) -> None:
+        _log.warning(
+            "Job %r was cancelled in period %r. This was attempt %d, which took %.3f s. %s",
+            *(self._period.name, self.key, self._attempt, self._seconds(), self._outlook()),
+        )
+        if self._seconds() >= self._period.ttl:  # the command may not have found a record
+            self._record_cancellation(rules.Failure("cancelled"))
 
     def _enforce(self, deadline: float) -> None:
         """Cancel the run if it has not ended by `deadline`. Never blocks."""
@@ -292,16 +323,56 @@ class JobInvocation:
         try:
             self.move_to(NO_THREAD)
             self._count_run(failed=True)
-            _log.error("Job %r %s in period %r, and was cancelled.", name, failure.error, self.key, stack=stack)
+            _log.error(
+                "Job %r %s in period %r, and was cancelled. This was attempt %.0f. %s",
+                *(name, failure.error, self.key, float(self._attempt), self._outlook()),
+                stack=stack,
+            )
             lapse(self._hold, REVOKED)
-            record_cancellation(self._store, self._period.path, self._recorder.record["began"], failure)
-        except CoordError as problem:
-            _log.warning("Job %r was cancelled, but that could not be recorded: %s", name, problem)
+            self._record_cancellation(failure)
         finally:
             give_up(self._hold)
             self.move_to(None)
             self.on_cancel()
             recorded.set()
+
+    def _record_cancellation(self, failure: rules.Failure) -> None:
+        try:
+            record_cancellation(self._store, self._period.path, self._recorder.record, failure)
+        except CoordError as problem:
+            _log.warning("Job %r was cancelled, but that could not be recorded: %s", self._period.name, problem)
+
+    @property
+    def _attempt(self) -> int:
+        return int(self._recorder.record["tries"])
+
+    def _seconds(self) -> float:
+        return self._store.clock() - self._started_at
+
+    def _outlook(self, *, is_recorded: bool = True) -> str:
+        """Return a sentence on what follows a failure of this attempt. Only a recorded failure has a retry delay."""
+        period = self._period
+        if period.attempts is not None and self._attempt >= period.attempts:
+            return "No attempt is left."
+        is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record))
+        if period.trigger is not None and (period.explicit or is_repeat):
+            return "A backfill or a repeat is not retried."
+        if not is_recorded:
+            return "The run has lost the job's lock, so another worker may retry it."
+        return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
+
+    def _log_result(self, error: BaseException | None) -> None:
+        name = self._period.name
+        if error is None:
+            _log.info(
+                "Job %r completed attempt %d for period %r in %.3f s.", name, self._attempt, self.key, self._seconds()
+            )
+        elif not self._is_logged:
+            _log.info(
+                "Job %r failed attempt %d for period %r after %.3f s with %s. %s",
+                *(name, self._attempt, self.key, self._seconds(), shortened(describe(error), ERROR_LENGTH_MAX)),
+                self._outlook(is_recorded=self._hold.held()),
+            )
 
     def _count_run(self, *, failed: bool) -> None:
         if failed:
@@ -339,7 +410,7 @@ class JobInvocation:
                 self.key,
             )
         try:
-            self._record_end(rules.Failure(repr(error), traceback_of(error)), self._store.now())
+            self._record_end(rules.Failure(describe(error), traceback_of(error)), self._store.now())
         except CoordError as problem:
             _log.warning(
                 "Job %r failed for period %r, and the failure could not be recorded: %s",

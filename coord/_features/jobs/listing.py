@@ -3,30 +3,48 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
-from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
-from coord._consensus.wire.job_pause import Pause, read_pause
-from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, JobSummary, record_path, summarize
+from coord._consensus.wire.job_pause import Pause, is_pause_path, last_pauses, read_pause
+from coord._consensus.wire.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
+from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, JobSummary
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.schedule_summary import (
     ScheduleSummary,
-    StoredSchedule,
     declared_in,
     read_schedule,
     summarize_schedules,
 )
 from coord._consensus.wire.timetable import SCHEDULES, SERVING, serving_owner
-from coord._features.jobs.attempts import Attempt, attempts_in
+from coord._features.calls.config_writes import Entry
+from coord._features.jobs.attempts import Attempt, ordered_attempts
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._features.jobs.store import JobStore
 from coord.errors import CoordError
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
 LATE_SECONDS = 5
+#: How often a job's records are read again if a run starts or ends while they are being read.
+_REREADS_MAX = 5
+
+
+class Record(NamedTuple):
+    run: StoredRun
+    path: str
+    value: Any
+
+
+class JobRuns(NamedTuple):
+    """The records of one job, ordered by config key, and the holder of its lock."""
+
+    records: list[Record]
+    holder: JobHolder | None
+
+    def last(self) -> StoredRun | None:
+        return latest_run([record.run for record in self.records]) if self.records else None
 
 
 @dataclass(slots=True)
@@ -34,6 +52,8 @@ class JobStatus:
     #: "paused", "running", "failing", "overdue", "scheduled" or "idle": the first that applies.
     state: str = "idle"
     schedule: ScheduleSummary | None = None
+    #: The result of `job_state`.
+    summary: JobSummary | None = None
     #: The last pause, which may be over.
     pause: Pause | None = None
     #: The live workers that serve the schedule.
@@ -45,26 +65,22 @@ class JobStatus:
 def list_jobs(store: JobStore, only: str | None = None) -> dict[str, JobStatus]:
     """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision."""
     jobs: dict[str, JobStatus] = defaultdict(JobStatus)
-    runs: list[JobSummary] = []
-    for path, record in items_of(store, RECORDS, only):
-        if (run := summarize(path, record)) is not None:
-            runs.append(run)
-            jobs[run.name].attempts += attempts_in(path, record)
+    for name, runs in runs_of(store, only).items():
+        job, last = jobs[name], runs.last()
+        job.summary = job_state(name, last, runs.holder, store.now())
+        job.attempts = [
+            attempt._replace(state=INTERRUPTED if place or last is None else last.state(runs.holder))
+            if attempt.state == RUNNING
+            else attempt
+            for place, attempt in enumerate(ordered_attempts(runs.records))
+        ]
     for pause in pauses_of(store, only):
         jobs[pause.name].pause = pause
-    for schedule in schedules_of(store, only, runs):
+    for schedule in schedules_of(store, only, [job.summary for job in jobs.values()]):
         jobs[schedule.name].schedule = schedule
     workers = serving_workers(store)
     for name, job in jobs.items():
-        job.workers = workers.get(name, [])
-        job.attempts.sort(key=attrgetter("began"), reverse=True)
-        job.attempts = [
-            attempt._replace(state=INTERRUPTED)
-            if attempt.state == RUNNING and (place or is_interrupted(store, name, attempt))
-            else attempt
-            for place, attempt in enumerate(job.attempts)
-        ]
-        job.state = _state(job, store.now())
+        job.workers, job.state = workers.get(name, []), _state(job, store.now())
     return dict(sorted(jobs.items()))
 
 
@@ -78,28 +94,56 @@ def find_job(store: JobStore, name: str) -> JobStatus:
     raise CoordError(f"There is no job {name!r} with a schedule or a recorded run. {advice}")
 
 
-def items_of(store: JobStore, prefix: str, name: str | None) -> Iterator[tuple[str, Any]]:
-    """Yield the keys and values under `prefix` that belong to the job `name`, or to all jobs if `name` is None."""
-    for path, value in store.items(prefix if name is None else f"{prefix}{name}/"):
+def entries_of(store: JobStore, prefix: str, name: str | None) -> list[Entry]:
+    """Return the entries under `prefix` that belong to the job `name`, or to all jobs if `name` is None."""
+    if name is None:
+        return list(store.entries(prefix))
+
+    def is_own(path: str) -> bool:
         # The prefix also matches the keys of a job such as NAME/part.
-        if name is None or path.rpartition("/")[0] == prefix + name:
-            yield path, value
+        return path.rpartition("/!/" if is_pause_path(path) else "/")[0] == prefix + name
+
+    return [entry for entry in store.entries(f"{prefix}{name}/") if is_own(entry.key)]
+
+
+def records_of(store: JobStore, only: str | None) -> dict[str, list[Record]]:
+    """Return the records of all jobs, or of the job `only`, by job name."""
+    records = defaultdict(list)
+    for entry in entries_of(store, RECORDS, only):
+        if (run := read_run(entry.key, entry.value, entry.revision, entry.created, entry.version)) is not None:
+            records[run.summary.name].append(Record(run, entry.key, entry.value))
+    return dict(records)
+
+
+def runs_of(store: JobStore, only: str | None, rereads: int = _REREADS_MAX) -> dict[str, JobRuns]:
+    """Return the records and the lock's holder of all jobs, or of the job `only`, by job name."""
+    records = records_of(store, only)
+    holders = store.holders() if only is None else {only: holder} if (holder := store.holder(only)) else {}
+    jobs = {name: JobRuns(records.get(name, []), holders.get(name)) for name in records | holders}
+    for name, runs in list(jobs.items()) if rereads and records else ():
+        last = max(runs.records, key=lambda record: record.run.order, default=None)
+        if last and last.run.state(runs.holder) == INTERRUPTED and store.read(last.path, False)[1] != last.run.revision:
+            del jobs[name]
+            jobs |= runs_of(store, name, rereads - 1)
+    return jobs
 
 
 def pauses_of(store: JobStore, name: str | None) -> list[Pause]:
-    found = (read_pause(*item) for item in store.items(RETRY_DELAYS if name is None else f"{RETRY_DELAYS}{name}/"))
-    return [pause for pause in found if pause is not None and name in (None, pause.name)]
+    items, host = store.items(RETRY_DELAYS if name is None else f"{RETRY_DELAYS}{name}/!/"), store.host
+    pauses = last_pauses(read_pause(path, value, host) for path, value in items)
+    return [pause for pause in pauses.values() if name in (None, pause.name)]
 
 
-def schedules_of(store: JobStore, name: str | None, runs: list[JobSummary]) -> list[ScheduleSummary]:
-    """Return the current schedule of the job `name`, or of all jobs. `runs` are their records."""
-    stored: list[StoredSchedule | None] = [read_schedule(*item) for item in items_of(store, SCHEDULES, name)]
+def schedules_of(store: JobStore, name: str | None, jobs: Iterable[JobSummary | None]) -> list[ScheduleSummary]:
+    """Return the current schedule of the job `name`, or of all jobs. `jobs` are the results of `job_state`."""
+    items = store.items(SCHEDULES if name is None else f"{SCHEDULES}{name}/")
+    stored = [one for item in items if (one := read_schedule(*item)) is not None and name in (None, one.name)]
     try:
         pauses, serving = pauses_of(store, name), [value for _, value in store.items(SERVING)]
     except store.errors as error:  # a permission that earlier releases did not need
         store.warn(f"Paused and replaced schedules may be shown as overdue: {error}")
         pauses, serving = [], []
-    return summarize_schedules(stored, sorted(runs, key=attrgetter("began")), store.now(), pauses, serving)
+    return summarize_schedules(stored, filter(None, jobs), store.now(), pauses, serving)
 
 
 def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
@@ -114,17 +158,8 @@ def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
     return dict(workers)
 
 
-def is_interrupted(store: JobStore, name: str, attempt: Attempt) -> bool:
-    """Return whether an attempt that was read as running has lost its worker."""
-    if store.holder(name) is not None:
-        return False
-    # A run that ends normally updates its record before it releases the lock, so read the record second.
-    path = record_path(name, attempt.key)
-    return attempt in attempts_in(path, store.read(path, False)[0])
-
-
 def _state(job: JobStatus, now: float) -> str:
-    last = job.attempts[0].state if job.attempts else None
+    last = job.summary and job.summary.state
     if job.pause is not None and job.pause.is_active(now):
         return PAUSED
     if last in (RUNNING, FAILED, INTERRUPTED):

@@ -6,24 +6,33 @@ All functions block until the group responds. `by` names the person or process t
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import NamedTuple
 
-from coord._consensus.wire.job_pause import Pause, pause_path, read_pause
-from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX, summarize
+from coord._consensus.wire.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
+from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX
 from coord._consensus.wire.timetable import SCHEDULES
 from coord._consensus.wire.version import active
-from coord._features.jobs.attempts import Attempt, attempts_in
-from coord._features.jobs.listing import find_job, items_of
+from coord._features.jobs.attempts import attempts_in
+from coord._features.jobs.listing import Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
-from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, record_path
+from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration
 from coord._features.jobs.rules import Failure, Put, Update
 from coord._features.jobs.store import JobStore
 from coord.errors import ConfigurationError, CoordError
 
 #: A pause stays on record for this many seconds after its end.
 _KEEP_SECONDS = 7 * 86_400.0
+#: The config map accepts no TTL of a billion seconds or more.
+_TTL_MAX = 1e9 - 1
 #: This many of a job's latest runs are checked for workers that would ignore a pause.
 _RECENT_RUNS = 20
 _CANCELLED = "cancelled by "
+
+
+class Cancelled(NamedTuple):
+    worker: str
+    #: The period key; None if the run had no record, because it had not started yet or the record had expired.
+    key: str | None
 
 
 def pause(store: JobStore, name: str, by: str, duration: float | None, reason: str) -> Pause:
@@ -32,9 +41,15 @@ def pause(store: JobStore, name: str, by: str, duration: float | None, reason: s
     if not isinstance(reason, str) or len(reason) > TEXT_LENGTH_MAX:
         raise ConfigurationError(f"The reason is invalid. Pass a string of up to {TEXT_LENGTH_MAX} characters.")
     now = store.now()
-    paused = Pause(name, by, reason, now, None if duration is None else now + duration)
-    ttl = None if duration is None else max(duration, _KEEP_SECONDS)
-    store.commit(Update({}, [Put(pause_path(name), paused._asdict(), ttl)]))
+    paused = Pause(name, by, reason, now, None, None if duration is None else now + duration)
+    if duration is None:
+        puts = [Put(pause_path(name), paused.as_json())]
+    else:
+        puts = [
+            Put(pause_path(name), paused.as_expiring(store.only_host), duration),
+            Put(expired_pause_path(name), paused.as_json(), min(duration + _KEEP_SECONDS, _TTL_MAX)),
+        ]
+    store.commit(Update({}, puts))
     with suppress(*store.errors):  # the pause has taken effect, so the call must not fail
         if evidence := _older_workers(store, name):
             store.warn(
@@ -48,55 +63,82 @@ def _older_workers(store: JobStore, name: str) -> str:
     if (version := store.protocol_version) and not active("paused jobs", version):
         return "The group still has such a member or worker."
     # Clients do not affect the cluster protocol version, but their records lack a newer field.
-    runs = [(run, "delay" in item[1]) for item in items_of(store, RECORDS, name) if (run := summarize(*item))]
-    is_current = {run.by: current for run, current in sorted(runs, key=lambda pair: pair[0].began)[-_RECENT_RUNS:]}
+    is_current = {run.summary.by: "delay" in value for run, _, value in _history(store, name)[-_RECENT_RUNS:]}
     older = sorted(worker for worker, current in is_current.items() if not current)
     return f"These workers ran the job recently with such a release: {', '.join(older)}." if older else ""
+
+
+def _history(store: JobStore, name: str) -> list[Record]:
+    """Return the job's records, the latest last."""
+    return sorted(records_of(store, name).get(name, ()), key=lambda record: record.run.order)
 
 
 def resume(store: JobStore, name: str, by: str) -> bool:
     """End the job's pause. Return False if it was not paused."""
     path, now = pause_path(name), store.now()
-    paused = read_pause(path, store.read(path, True)[0])
-    if paused is None or not paused.is_active(now):
+    paused = read_pause(path, store.read(path, True)[0], store.host)
+    if paused is None or paused.resumed_by:
         return False
-    store.commit(Update({}, [Put(path, paused._replace(until=now, resumed_by=by)._asdict(), _KEEP_SECONDS)]))
-    return True
+    # A deadline that has passed by this machine's clock may still be ahead on another machine.
+    resumed = paused._replace(ends=min(now, paused.until or now), resumed_by=by)
+    store.commit(Update({}, [Put(path, resumed.as_json(), _KEEP_SECONDS)]))
+    with suppress(*store.errors):  # the resume has taken effect, and the key expires anyway
+        store.delete(expired_pause_path(name))
+    return paused.is_active(now)
 
 
-def cancel(store: JobStore, name: str, by: str) -> Attempt:
-    """Record the running attempt as failed, revoke its hold, and return it. Raises CoordError if none is running."""
+def cancel(store: JobStore, name: str, by: str) -> Cancelled:
+    """Record the running attempt as failed, and revoke the hold of the job's lock. Raises CoordError without a hold."""
     store.read(NEWEST + name, True)  # this member may not have seen the start of the run yet
-    holder = store.holder(name)
-    attempt = next(iter(find_job(store, name).attempts), None)
-    # An earlier cancel may have been interrupted after it changed the record.
-    is_current = attempt is not None and (attempt.state == RUNNING or attempt.error.startswith(_CANCELLED))
-    if holder is None or attempt is None or not is_current or holder != store.holder(name):
+    records = _history(store, name)
+    if (holder := store.holder(name)) is None:
+        find_job(store, name)
         raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
-    # No hold has this token. A missing permission or an older group must fail before the record is changed.
-    store.revoke(name, holder.session, 1)
-    path = record_path(name, attempt.key)
-    record_cancellation(store, path, attempt.began, Failure(_CANCELLED + by))
-    store.revoke(name, holder.session, holder.token)
-    errors = {one.began: one.error for one in attempts_in(path, store.read(path, True)[0])}
-    if not errors.get(attempt.began, "").startswith(_CANCELLED):
+    record = records[-1] if records and records[-1].run.belongs_to(holder) else None
+    if record is not None and record.run.summary.state == RUNNING:
+        # No hold has this token. A missing permission or an older group must fail before the record is changed.
+        store.revoke(name, holder.session, 1)
+        record_cancellation(store, record.path, record.value, Failure(_CANCELLED + by))
+    is_cancelled = store.revoke(name, holder.session, holder.token)
+    if record is not None:
+        errors = {one.number: one.error for one in attempts_in(record.path, store.read(record.path, True)[0])}
+        is_cancelled = errors.get(record.run.summary.tries, "").startswith(_CANCELLED)
+    if not is_cancelled:
         raise CoordError(f"The run of job {name!r} ended before it was cancelled. `coord job show` has its result.")
-    return attempt
+    return Cancelled(holder.owner, record and record.run.summary.key)
 
 
 def remove(store: JobStore, name: str) -> None:
     """Delete all keys of a job. Raises CoordError if the job is running, or if a live worker serves it."""
+    # The keys are read before the checks. If a run or a worker starts later, its write makes a delete fail.
+    newest = store.read(NEWEST + name, True)[1]
+    entries = [entry for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS) for entry in entries_of(store, prefix, name)]
     job = find_job(store, name)
     if job.workers:
         raise CoordError(
             f"Job {name!r} was not removed, because these workers still declare it: {', '.join(job.workers[:5])}. "
             "Remove the schedule from the code and deploy first. To stop the job until then, pause it."
         )
-    if job.attempts and job.attempts[0].state == RUNNING:
+    if job.summary is not None and job.summary.state == RUNNING:
         raise CoordError(f"Job {name!r} was not removed, because it is running. Wait for the run, or cancel it.")
     if evidence := _older_workers(store, name):
         store.warn(f"A worker of coord 0.2.0 may still declare {name!r}, and would create it again. {evidence}")
+    if newest:
+        _delete(store, name, NEWEST + name, newest)
     # The records and the pause go last, so that the job remains known if the removal has to be repeated.
-    paths = [path for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS) for path, _ in items_of(store, prefix, name)]
-    for path in [NEWEST + name, *paths, pause_path(name)]:
-        store.delete(path)
+    for entry in sorted(entries, key=lambda entry: is_pause_path(entry.key)):
+        _delete(store, name, entry.key, entry.revision)
+
+
+def _delete(store: JobStore, name: str, path: str, revision: int) -> None:
+    try:
+        store.delete(path, revision)
+    except store.errors as error:
+        current = store.read(path, True)[1]
+        if current == revision:
+            raise
+        if current:
+            raise CoordError(
+                f"Job {name!r} was not removed completely, because it is still in use: {path} has just changed. Stop "
+                "the processes that run the job, and repeat the command."
+            ) from error

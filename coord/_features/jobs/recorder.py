@@ -11,9 +11,12 @@ from typing import Any
 from coord._consensus.wire.job_summary import job_of, number_in
 from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
-from coord._features.jobs.records import FAILED, RAN, RESTING, RETRY_SECONDS, RUNNING
+from coord._features.jobs.records import FAILED, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
 from coord.errors import Conflict
+
+#: The fields of a record that stay the same from the start of an attempt until its end.
+_IDENTITY = "state", "tries", "by", "began"
 
 
 class RunRecorder:
@@ -85,15 +88,17 @@ class RunRecorder:
                 self._store.commit(check.renewal)
 
 
-def record_cancellation(store: JobStore, path: str, began: float, failure: rules.Failure) -> None:
-    """Record the attempt that started at `began` as failed, unless it has ended. `path` is its record's config key.
+def record_cancellation(store: JobStore, path: str, started: dict[str, Any], failure: rules.Failure) -> None:
+    """Record an attempt as failed, unless it has ended. It wrote `started` to the config key `path` at its start.
 
     Call this before the job's lock is released. The next holder would otherwise repeat the run without a retry delay.
     """
     conflicted = None
     while True:
         record, revision = store.read(path, True)
-        if not isinstance(record, dict) or (record.get("state"), record.get("began")) != (RUNNING, began):
+        if not revision:
+            record = started  # the run has outlived its record's TTL
+        if not isinstance(record, dict) or any(record.get(field) != started.get(field) for field in _IDENTITY):
             return
         # An earlier release did not store its retry delay.
         period = rules.Period(*job_of(path), retry=number_in(record.get("delay", RETRY_SECONDS)) or 0.0)

@@ -12,9 +12,10 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord._consensus.wire.job_pause import pause_path, read_pause
+from coord._consensus.wire.job_state import position_of, read_run
 from coord._consensus.wire.job_summary import number_in, summarize
 from coord._features.jobs import successes
-from coord._features.jobs.attempts import DETAILS, TRACEBACK_LENGTH_MAX, history_after
+from coord._features.jobs.attempts import DETAILS, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX, history_after
 from coord._features.jobs.key_history import KeyUse
 from coord._features.jobs.records import (
     DONE,
@@ -29,6 +30,7 @@ from coord._features.jobs.records import (
     record_path,
     retry_path,
 )
+from coord._platform.strings import shortened
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
@@ -36,7 +38,6 @@ if TYPE_CHECKING:
 #: `read(path, linearizable)` returns the value and the revision of a config key, or `(None, 0)` if it is absent.
 Read = Callable[[str, bool], tuple[Any, int]]
 
-_ERROR_LENGTH_MAX = 200
 #: The config map rejects a TTL of 0.
 _TTL_MIN = 0.001
 #: A key counts as still in use if it is called again within this fraction of `keep` after it was superseded.
@@ -154,6 +155,11 @@ class _StoredRecord(NamedTuple):
     value: Any
     revision: int
 
+    @property
+    def position(self) -> int:
+        """The revision of the latest attempt. It is that of the last write if the record does not say."""
+        return (isinstance(self.value, dict) and position_of(self.value, self.revision)) or self.revision
+
 
 def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) -> Check:
     """Check whether the period is known to be done, and whether its record needs renewing.
@@ -177,7 +183,7 @@ def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) 
     # If the record was superseded far in the future, the key has come back only because a clock was corrected.
     if (key_use is KeyUse.REUSED and age > -long) or (was_absent and record.get("was_absent")):
         return Check(done and not _has_lapsed(period, record, now), key_reused=True)
-    renewed = _touched(record, now) | {"was_absent": was_absent}
+    renewed = _touched(record, revision, now) | {"was_absent": was_absent}
     update = Update({period.path: revision, NEWEST + period.name: newest_revision}, [Put(period.path, renewed)])
     _replace_newest(period, _read_newest(period, read, newest), update, now)
     return Check(done, update)
@@ -201,7 +207,7 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
         return DONE
     if period.trigger is not None:
         return None
-    if (pause := read_pause(path := pause_path(period.name), read(path, False)[0])) and pause.is_active(now):
+    if (pause := read_pause(path := pause_path(period.name), read(path, False)[0], host)) and pause.is_active(now):
         return PAUSED
     if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
         return RESTING
@@ -234,12 +240,12 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     newest, _ = read(NEWEST + period.name, False)
     current = _read_newest(period, read, newest)
     record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
-    record |= _history(current if current is not None and current.revision > revision else own)
+    record |= _history(own, current)
     record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
     if period.is_scheduled:
         record["last_due"] = successes.latest_in((before[:2] for before in (own, current) if before), now)
     if previous:
-        record |= {"crashes": crashes, "earlier": history_after(previous)}
+        record |= {"crashes": crashes, "earlier": history_after(previous, position_of(previous, revision))}
     ttl = period.ttl if period.explicit and newest != period.key else None
     if period.trigger is None:
         update = Update({pause_path(period.name): read(pause_path(period.name), False)[1]}, [])
@@ -271,8 +277,9 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
         # An exception's text may contain lone surrogates, as file names do.
         error, traceback = (text.encode(errors="backslashreplace").decode() for text in failure)
         delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
-        ended = record | {"state": FAILED, "error": error[:_ERROR_LENGTH_MAX], "ended": now, "failures": failures}
-        ended |= {"retry": delay, "traceback": traceback[-TRACEBACK_LENGTH_MAX:]}
+        ended = record | {"state": FAILED, "ended": now, "failures": failures, "retry": delay}
+        ended["error"] = shortened(error, ERROR_LENGTH_MAX)
+        ended["traceback"] = shortened(traceback, TRACEBACK_LENGTH_MAX, "\n[...]\n")
         if delay:
             puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
     newest, _ = read(NEWEST + period.name, False)
@@ -356,9 +363,9 @@ def _last_change(record: dict[str, Any]) -> float:
     return max(number_in(record.get(field)) or 0.0 for field in ("began", "ended", "changed"))
 
 
-def _touched(record: dict[str, Any], now: float) -> dict[str, Any]:
-    """Return a copy of the record with an updated `changed` timestamp. Used when a record is superseded or renewed."""
-    return record | {"changed": max(now, _last_change(record))}
+def _touched(record: dict[str, Any], revision: int, now: float) -> dict[str, Any]:
+    """Return a copy of the record for superseding or renewing it. `revision` is its current revision."""
+    return record | {"changed": max(now, _last_change(record)), "revision": position_of(record, revision)}
 
 
 def _read_record(period: Period, read: Read, *, linearizable: bool) -> tuple[dict[str, Any], int]:
@@ -379,16 +386,21 @@ def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | 
     return _StoredRecord(path, value, revision) if revision else None
 
 
-def _history(before: _StoredRecord) -> dict[str, Any]:
-    """Return the fields that a new run inherits from the previous run: the last success and the failure count.
+def _history(*before: _StoredRecord | None) -> dict[str, Any]:
+    """Return the fields that a new run inherits from the records `before`: the last success and the failure count.
 
-    `before` is the previous run's record, which is about to be replaced or to expire.
+    These records are about to be replaced or to expire.
     """
-    summary = summarize(before.path, before.value)
-    if summary is None:
+    latest_first = sorted(filter(None, before), key=lambda record: -record.position)
+    if not (runs := [run for record in latest_first if (run := read_run(*record)) is not None]):
         return {"last_success": None, "failures": 0}
+    # The current period does not know of a backfill's success. Earlier releases store no revision of a success.
+    is_comparable = runs[0].success or not runs[0].summary.last_success
+    best = max(runs, key=lambda run: run.success) if is_comparable else runs[0]
+    since = [run.summary for run in runs if run.summary.last_success == best.summary.last_success]
     # The caller holds the job's lock, so a run that is still recorded as running was interrupted.
-    return {"last_success": summary.last_success or None, "failures": summary.failures + (summary.state == RUNNING)}
+    failures = max(summary.failures + (summary.state == RUNNING) for summary in since)
+    return {"last_success": best.summary.last_success or None, "failures": failures, "success_revision": best.success}
 
 
 def _replace_newest(period: Period, current: _StoredRecord | None, update: Update, now: float) -> None:
@@ -401,5 +413,5 @@ def _replace_newest(period: Period, current: _StoredRecord | None, update: Updat
         update.revisions[current.path] = current.revision
         value = current.value
         if isinstance(value, dict):
-            value = _touched(value, now) | {"keep": period.ttl}
+            value = _touched(value, current.revision, now) | {"keep": period.ttl}
         update.puts.append(Put(current.path, value, period.ttl))

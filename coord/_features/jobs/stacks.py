@@ -1,4 +1,4 @@
-"""Formats the current stack of a run, from another thread."""
+"""Formats the error and the traceback of a failed run, and the current stack of a run on another thread."""
 
 from __future__ import annotations
 
@@ -6,6 +6,11 @@ import sys
 import traceback
 from collections.abc import Iterator
 from types import FrameType
+
+from coord._features.jobs.attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
+from coord._platform.interrupts import ignoring
+from coord._platform.strings import shortened
+from coord._platform.tracebacks import application_traceback, is_internal
 
 _Frames = list[tuple[FrameType, int]]
 
@@ -22,21 +27,28 @@ def stack_of(thread: int, coroutine: object) -> str:
     return "Stack (most recent call last):\n" + _format(frames)
 
 
+def describe(error: BaseException) -> str:
+    """Return the type and the message of `error`. That is its repr, unless the repr is too long or has no message."""
+    with ignoring(Exception):  # both methods may be the application's
+        text = repr(error)
+        if len(text) <= ERROR_LENGTH_MAX and (error.args or not str(error)):
+            return text
+        return f"{type(error).__name__}: {error}"
+    return type(error).__name__
+
+
 def traceback_of(error: BaseException) -> str:
     """Return the traceback of `error`, without coord's frames above the job's function."""
-    start = error.__traceback__
-    while start is not None and start.tb_next is not None and _is_internal(start.tb_frame):
-        start = start.tb_next
-    return "".join(traceback.format_exception(type(error), error, start))
+    parts = traceback.format_exception(type(error), error, application_traceback(error))
+    if sum(map(len, parts)) > TRACEBACK_LENGTH_MAX:
+        # A record keeps the start and the end. A long message must leave room there for the frames.
+        parts = [shortened(part, TRACEBACK_LENGTH_MAX // 4) for part in parts]
+    return "".join(parts)
 
 
 def _format(frames: _Frames) -> str:
-    first = next((place for place, (frame, _) in enumerate(frames) if not _is_internal(frame)), 0)
+    first = next((place for place, (frame, _) in enumerate(frames) if not is_internal(frame)), 0)
     return "".join(traceback.StackSummary.extract(iter(frames[first:])).format())
-
-
-def _is_internal(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).partition(".")[0] in ("coord", "threading", "asyncio")
 
 
 def _calls(innermost: FrameType) -> _Frames:

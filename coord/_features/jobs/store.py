@@ -8,29 +8,25 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from coord._client.loop import Loop
+from coord._client.view import LockFacts
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.wire.job_state import JobHolder
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
+from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
 from coord._features.config_map import ConfigMap, Transaction
 from coord._features.hold import Hold
-from coord._features.jobs.cleanup import commit_start
+from coord._features.jobs.cleanup import commit_start, only_host
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
 from coord._platform.logs import Log
 from coord.errors import CoordError, QuotaExceeded, Unavailable
 
 _log = Log("coord.jobs")
-
-
-class JobHolder(NamedTuple):
-    """The holder of a job's lock."""
-
-    owner: str
-    session: int
-    token: int
 
 
 class JobStore(Protocol):
@@ -46,6 +42,10 @@ class JobStore(Protocol):
     @property
     def host(self) -> str | None:
         """The name of the member on this machine, if the store uses it."""
+
+    @property
+    def only_host(self) -> str | None:
+        """`host` if that is the group's only member, and otherwise None."""
 
     @property
     def protocol_version(self) -> int:
@@ -66,6 +66,9 @@ class JobStore(Protocol):
 
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]: ...
 
+    def entries(self, prefix: str) -> Iterable[Entry]:
+        """Like `items`, but with the revisions."""
+
     def delete(self, path: str, revision: int | None = None) -> None: ...
 
     def commit(self, update: Update, *, fenced: bool = False) -> None:
@@ -76,6 +79,9 @@ class JobStore(Protocol):
 
     def holder(self, name: str) -> JobHolder | None:
         """Return the holder of the lock of the job `name`."""
+
+    def holders(self) -> dict[str, JobHolder]:
+        """Return the holders of the locks of all jobs, by job name."""
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         """Revoke a hold of the lock of the job `name`. Return whether the hold existed."""
@@ -93,7 +99,7 @@ class CoordinatorStore:
     def __init__(
         self,
         caller: Caller,
-        send: Callable[[Transaction], object] | None = None,
+        send: Callable[[Transaction], int] | None = None,
         *,
         timeout: float | None = None,
         loop: Loop | None = None,
@@ -118,6 +124,10 @@ class CoordinatorStore:
         return self._caller.view.local_member()
 
     @property
+    def only_host(self) -> str | None:
+        return only_host(self._caller)
+
+    @property
     def protocol_version(self) -> int:
         return self.loop.engine.protocol_version
 
@@ -135,12 +145,14 @@ class CoordinatorStore:
 
     def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
         entry = self._config.entry(path, linearizable=linearizable, timeout=self._time_left())
-        value, revision = (None, 0) if entry is None else (entry.value, entry.revision)
-        self._report(path, value)
-        return value, revision
+        self._report(path, *(entry.value, entry.revision, entry.created, entry.version) if entry else (None, 0))
+        return (None, 0) if entry is None else (entry.value, entry.revision)
 
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
         return self._config.items(prefix, timeout=self._time_left())
+
+    def entries(self, prefix: str) -> Iterable[Entry]:
+        return (entry_of(*item) for item in self._caller.config_as_of(False, self._time_left()).range(prefix)[1])
 
     def delete(self, path: str, revision: int | None = None) -> None:
         self._config.delete(path, revision=revision, timeout=self._time_left())
@@ -161,17 +173,21 @@ class CoordinatorStore:
             transaction.require_revision(path, revision)
         for put in update.puts:
             transaction.put(put.key, put.value, ttl=put.ttl)
-        (self._send or Transaction.commit)(transaction)
+        revision = (self._send or Transaction.commit)(transaction)
         for put in update.puts:
-            self._report(put.key, put.value)
+            self._report(put.key, put.value, revision)
 
     def commit_start(self, period: Period, update: Update) -> None:
         commit_start(self._caller, period, partial(self.commit, update, fenced=True), in_batch=self.is_batched)
 
     def holder(self, name: str) -> JobHolder | None:
         self.loop.check()
-        holds = self._caller.view.lock(LOCK + name, self._time_left()).holders
-        return next((JobHolder(shown(hold.owner), hold.session, hold.token) for hold in holds), None)
+        return _holder_in(self._caller.view.lock(LOCK + name, self._time_left()))
+
+    def holders(self) -> dict[str, JobHolder]:
+        self.loop.check()
+        locks = self._caller.view.locks(self._caller.view.lock_names(LOCK), self._time_left())
+        return {name.removeprefix(LOCK): holder for name, facts in locks if (holder := _holder_in(facts))}
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         return revoke(self._caller, LOCK + name, session, token)
@@ -183,8 +199,15 @@ class CoordinatorStore:
             raise Unavailable("The group did not respond within the timeout. Check that it has a quorum.")
         return min(left, self._caller.default_timeout)
 
-    def _report(self, path: str, value: object) -> None:
-        """Pass a value to the metrics of a client, which has no copy of the config map."""
+    def _report(self, path: str, value: object, *revisions: int) -> None:
+        """Pass a value to the metrics of a client, which has no copy of the config map. See `read_run`."""
         loop = self._caller.loop
         if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
-            listener(path, value)
+            listener(path, value, *revisions)
+
+
+def _holder_in(facts: LockFacts) -> JobHolder | None:
+    for hold in facts.holders:
+        held = max(0, facts.time - hold.granted_at) / NANOSECONDS
+        return JobHolder(shown(hold.owner), hold.session, hold.token, held)
+    return None

@@ -390,7 +390,7 @@ class Timer:
     def _blocked_until(self, entry: _Entry, due: float, now: float) -> float | None:
         """Return when the job's pause or retry delay ends without an event, or None if it has neither."""
         name, delays = entry.name, self._followed[RETRY_DELAYS]
-        pause = read_pause(path := pause_path(name), value_of(delays.get(path)))
+        pause = read_pause(path := pause_path(name), value_of(delays.get(path)), self._caller.view.local_member())
         if pause is not None and pause.is_active(now):
             if self.is_unreported((name, "paused")):
                 _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", name)

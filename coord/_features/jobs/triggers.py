@@ -12,9 +12,10 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from coord._consensus.wire.job_state import read_run
 from coord._consensus.wire.job_summary import INTERRUPTED, text_in
 from coord._features.jobs.attempts import Attempt, attempts_in
-from coord._features.jobs.listing import is_interrupted, serving_workers
+from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.records import RUNNING, record_path
 from coord._features.jobs.rules import Put, Trigger, Update
 from coord._features.jobs.store import JobStore
@@ -101,14 +102,17 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
     path, failing_since, problem = record_path(name, key), math.inf, "it is still running"
     while True:
         try:
-            attempt = next((one for one in attempts_in(path, store.read(path, False)[0]) if one.number == number), None)
-            if attempt is None:
+            # The run has started, so the holder can be read first. The record is then final if the run lost the lock.
+            holder, (record, revision) = store.holder(name), store.read(path, False)
+            attempt = next((one for one in attempts_in(path, record) if one.number == number), None)
+            if attempt is not None and attempt.state != RUNNING:
+                return attempt
+            if attempt is not None and (run := read_run(path, record, revision)) and not run.belongs_to(holder):
+                return attempt._replace(state=INTERRUPTED)
+            # A run that outlives its record's TTL writes the record again when it ends.
+            if attempt is None and (revision or holder is None):
                 problem = "its record has been deleted"
                 break
-            if attempt.state != RUNNING:
-                return attempt
-            if is_interrupted(store, name, attempt):
-                return attempt._replace(state=INTERRUPTED)
             failing_since, problem = math.inf, "it is still running"
         except store.errors as error:
             failing_since, problem = min(failing_since, store.clock()), str(error)

@@ -49,7 +49,14 @@ class Store:
 def test_stored_format() -> None:
     store = Store()
     store.run(Period("a/b", "50 %/x", retry=7.0), "e" * 300)
-    record = {"state": "failed", "tries": 1, "by": "a", "began": 1.0, "ended": 2.0, "error": "e" * 200}
+    record = {
+        "state": "failed",
+        "tries": 1,
+        "by": "a",
+        "began": 1.0,
+        "ended": 2.0,
+        "error": "e" * 98 + "..." + "e" * 99,
+    }
     record |= {"last_success": None, "failures": 1, "explicit": False, "keep": 172_800.0, "retry": 7.0, "host": None}
     record |= {"delay": 7.0, "traceback": ""}
     assert {key: (value, store.ttls[key]) for key, (value, _) in store.entries.items()} == {

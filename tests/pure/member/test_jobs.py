@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
 from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.records import make_row
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._consensus.wire.job_summary import JobSummary, summarize
 from coord._features.jobs import rules as job_rules
-from coord._features.jobs.rules import Period
+from coord._features.jobs.attempts import EARLIER_MAX
+from coord._features.jobs.rules import Period, Trigger
 from coord._member import jobs
 from coord._member.jobs import JobIndex, job_summaries
 
@@ -21,10 +24,19 @@ class Member:
     """A real store, written by the rules of `once`. Each start and end of a run advances the clock by a second."""
 
     def __init__(self):
-        self.store, self.held, self.now = ConfigStore(), set(), 0.0
-        locks = SimpleNamespace(holders=lambda name: [name] if name in self.held else [])
+        self.store, self.held, self.now = ConfigStore(), {}, 0.0
+        locks = SimpleNamespace(records=self.held.values)
         self.machine = SimpleNamespace(store=self.store, locks=locks)
         self.job_index = JobIndex(self.store)
+
+    def group_time(self):
+        return 0
+
+    def grant(self, name="bill"):
+        """Grant the job's lock, in a revision of its own."""
+        self.write({"lock": encode_value(name)})
+        hold = SimpleNamespace(owner="a~1", session=1, token=(7 << EPOCH_SHIFT) + self.store.revision, granted_at=0)
+        self.held[name] = SimpleNamespace(name=f"once:{name}", holders={1: hold})
 
     def read(self, path, linearizable=False):
         record = self.store.get(path)
@@ -39,14 +51,17 @@ class Member:
         self.store.commit(revision, writes, 0)
 
     def commit(self, update):
-        self.write({put.key: encode_value(put.value) for put in update.puts})
+        self.write({put.key: encode_value(self.stored(put.value)) for put in update.puts})
 
-    def begin(self, key, name="bill", explicit=False):
+    def stored(self, value):
+        return value
+
+    def begin(self, key, name="bill", explicit=False, again=False):
+        self.grant(name)
         self.now += 1
-        period = Period(name, key, explicit, retry=0)
+        period = Period(name, key, explicit, retry=0, trigger=Trigger("t", 0, "me", "", True) if again else None)
         start = job_rules.begin(period, self.read, "a", self.now)
         self.commit(start.update)
-        self.held.add(f"once:{name}")
         return period, start.record
 
     def run(self, key, error=None, **options):
@@ -66,7 +81,7 @@ class Member:
         self.now = began + 1
 
     def history(self):
-        (job,) = job_summaries(self)
+        (job,) = job_summaries(self, 0)
         return job.last_success, job.failures
 
     def carried(self, key):
@@ -87,7 +102,7 @@ def test_the_last_success_and_the_failures_outlive_expired_records(member):
         member.run(str(day), "no database")
         member.run(str(day), "no database")
         member.expire(day - 1)
-    assert job_summaries(member) == [JobSummary("bill", succeeded, 14, "7", "failed", 2, "a", 29, 30, "no database")]
+    assert job_summaries(member, 0) == [JobSummary("bill", succeeded, 14, "7", "failed", 2, "a", 29, 30, "no database")]
     assert member.carried("7") == (succeeded, 14)
     succeeded = member.run("7")
     assert member.history() == member.carried("7") == (succeeded, 0)
@@ -97,7 +112,7 @@ def test_a_run_in_progress_does_not_count_but_an_interrupted_run_does(member):
     member.begin("monday")
     assert member.history() == (0, 0)
     member.held.clear()
-    assert [(job.state, job.failures) for job in job_summaries(member)] == [("interrupted", 1)]
+    assert [(job.state, job.failures) for job in job_summaries(member, 0)] == [("interrupted", 1)]
     member.begin("monday")
     assert member.history() == member.carried("monday") == (0, 1)
     member.run("tuesday", "error")
@@ -106,8 +121,8 @@ def test_a_run_in_progress_does_not_count_but_an_interrupted_run_does(member):
 
 def test_a_run_that_ends_during_the_call_is_not_reported_as_interrupted(member):
     period, record = member.begin("monday")
-    member.machine.locks.holders = lambda _: member.commit(job_rules.end(period, member.read, record, None, 2.0))
-    assert [(job.state, job.failures) for job in job_summaries(member)] == [("running", 0)]
+    member.machine.locks.records = lambda: member.commit(job_rules.end(period, member.read, record, None, 2.0)) or []
+    assert [(job.state, job.failures) for job in job_summaries(member, 0)] == [("running", 0)]
 
 
 def test_backfills_count_as_runs(member):
@@ -140,7 +155,76 @@ def test_a_job_with_only_explicit_keys_is_summarized_from_all_its_records(member
         if number == 399:
             succeeded = ended
     assert member.history() == (succeeded, 200)
-    assert job_summaries(member)[0].key == orders[-1]
+    assert job_summaries(member, 0)[0].key == orders[-1]
+
+
+class OldMember(Member):
+    """Stores what 0.3.0 stores."""
+
+    def stored(self, value):
+        if not isinstance(value, dict):
+            return [self.stored(one) for one in value] if isinstance(value, list) else value
+        return {field: self.stored(one) for field, one in value.items() if "revision" not in field}
+
+
+@pytest.mark.parametrize("release", [Member, OldMember])
+def test_a_repeat_that_fails_counts_once_wherever_its_record_is(release):
+    member = release()
+    for day in range(400):
+        succeeded = member.run(f"{day:03}")
+    assert member.history() == (succeeded, 0)
+    member.run("399", "error", again=True)
+    assert member.history() == (succeeded, 1)
+    member.run("007", "error", explicit=True, again=True)
+    assert (job_summaries(member, 0)[0].key, member.history()) == ("007", (succeeded, 2))
+
+
+@pytest.mark.parametrize("release", [Member, OldMember])
+def test_a_clock_that_is_ahead_hides_no_later_run(release):
+    member = release()
+    member.now = 1e6
+    succeeded = member.run("monday")
+    member.now = 0
+    member.run("tuesday", "error")
+    member.commit(job_rules.check(Period("bill", "monday"), member.read, 1e6).renewal)
+    assert (job_summaries(member, 0)[0].key, member.history()) == ("tuesday", (succeeded, 1))
+    succeeded = member.run("tuesday")
+    assert (job_summaries(member, 0)[0].state, member.history()) == ("done", (succeeded, 0))
+
+
+def test_the_lock_says_whether_a_job_is_running(member):
+    def state():
+        return [(job.state, job.key, job.by, job.failures) for job in job_summaries(member, 0)]
+
+    member.begin("order", explicit=True)
+    assert state() == [("running", "order", "a", 0)]
+    member.expire("order")
+    assert state() == [("running", "", "a", 0)]
+    member.begin("monday")
+    member.grant()  # the first holder has died
+    assert state() == [("running", "", "a", 1)]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_the_history_is_exact_whatever_the_clocks_show(seed):
+    member, rng, done = Member(), random.Random(seed), set()
+    succeeded, failures, tries = 0, 0, Counter()
+    for _ in range(40):
+        member.now, key, result = rng.uniform(0, 1000), str(rng.randrange(12)), rng.choice(["done", "error", "crash"])
+        options = {"explicit": int(key) % 2 == 0, "again": True}
+        if tries[key] > EARLIER_MAX:
+            continue
+        tries[key] += 1
+        if result == "crash":
+            member.begin(key, **options)
+            member.held.clear()
+        else:
+            ended = member.run(key, None if result == "done" else result, **options)
+        succeeded, failures = (ended, 0) if result == "done" else (succeeded, failures + 1)
+        done = done | {key} if result == "done" else done - {key}
+        if done and (renewal := job_rules.check(Period("bill", rng.choice(sorted(done))), member.read, 0.0).renewal):
+            member.commit(renewal)
+        assert (job_summaries(member, 0)[0].key, member.history()) == (key, (succeeded, failures))
 
 
 def test_records_of_older_releases(member):
@@ -155,19 +239,21 @@ def test_records_of_older_releases(member):
 def test_jobs_are_listed_most_recent_first_even_if_their_names_are_nested(member):
     for name, key in (("a", "a"), ("a/b", "x/y"), ("b", "1"), ("a", "z")):
         member.run(key, name=name)
-    assert [(job.name, job.key) for job in job_summaries(member)] == [("a", "z"), ("b", "1"), ("a/b", "x/y")]
+    assert [(job.name, job.key) for job in job_summaries(member, 0)] == [("a", "z"), ("b", "1"), ("a/b", "x/y")]
     member.write(dict.fromkeys(member.store.keys()))
-    assert job_summaries(member) == []
+    assert job_summaries(member, 0) == []
 
 
 def test_foreign_values_are_ignored_or_bounded(member):
     foreign = [None, "text", [], {}, {"state": [], "began": 1}, {"state": "done", "began": 1e300}]
     member.write({f"coord/once/x/{number}": encode_value(value) for number, value in enumerate(foreign)})
     member.write({"coord/once/x/bytes": b"\xc1", "coord/once/nameless": encode_value({"state": "done", "began": 1})})
-    assert job_summaries(member) == []
+    assert job_summaries(member, 0) == []
     odd = {"state": "failed", "began": 1, "tries": -1, "by": 7, "error": "e" * 999, "failures": "", "last_success": []}
     member.write({"coord/once/x/%ff": encode_value(odd)})
-    assert job_summaries(member) == [JobSummary("x", 0, 1, "\ufffd", "failed", 1, "", 1, None, "e" * 256)]
+    assert job_summaries(member, 0) == [
+        JobSummary("x", 0, 1, "\ufffd", "failed", 1, "", 1, None, "e" * 126 + "..." + "e" * 127)
+    ]
 
 
 def test_a_call_decodes_a_bounded_number_of_records_and_only_changed_blocks(member, monkeypatch):
@@ -177,7 +263,7 @@ def test_a_call_decodes_a_bounded_number_of_records_and_only_changed_blocks(memb
 
     def cost():
         decoded.clear()
-        job_summaries(member)
+        job_summaries(member, 0)
         return len(decoded)
 
     for order in range(1000):
@@ -206,6 +292,6 @@ def test_the_summaries_follow_a_snapshot_that_replaces_the_store(member):
 def test_a_run_does_not_summarize_the_jobs_of_other_blocks_again(member):
     for number in range(3000):
         member.run("monday", name=f"invoice/{number:04}")
-    before = job_summaries(member)[0]
+    before = job_summaries(member, 0)[0]
     member.run("monday", name="bill")
-    assert job_summaries(member)[1] is before
+    assert job_summaries(member, 0)[1] is before

@@ -103,8 +103,14 @@ def test_a_member_decodes_only_what_has_changed(monkeypatch):
     write(store, {"coord/schedule/000/1": None, "coord/schedule/001/1": VALUE | {"next": 5}, "other": 1})
     assert [(one.name, one.next) for one in index.schedules()[:2]] == [("001", 5), ("002", DUE)]
     assert len(decoded) == 1001
-    monkeypatch.setattr(schedules, "_KEYS_MAX", 10)
-    assert len(index.schedules()) == 10
+
+
+def test_a_member_reports_any_number_of_schedules_within_a_few_calls(monkeypatch):
+    store = ConfigStore()
+    index = ScheduleIndex(store)
+    monkeypatch.setattr(schedules, "_DECODED_MAX", 10)
+    write(store, {f"coord/schedule/{number}/1": VALUE for number in range(25)})
+    assert [len(index.summaries([], 0)) for _ in range(3)] == [10, 20, 25]
 
 
 def test_a_member_reuses_its_summaries_only_while_they_are_valid():

@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 
 import coord
 from cli.harness import Process, error_line, output, parsed, run
-from coord._backends.control import held_locks
+from coord._backends.control import held_locks, operations
 from coord._features.calls.local_view import LocalView
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -105,6 +105,16 @@ def test_remove_deletes_only_a_job_that_no_worker_declares(here, at, address):
     assert "no live worker" in run("job", "run", "reports/nightly", "--timeout", "0", *at).stderr
     output("job", "remove", "reports/nightly", *at)
     assert here.config.keys() == before
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_attempts_are_listed_in_the_order_of_their_revisions(here, workdir, monkeypatch, is_older):
+    if is_older:
+        monkeypatch.delitem(operations.OPERATIONS, "entries")
+    for key, state, began in ("z", "done", 2e9), ("a", "failed", 1e9):
+        here.config[f"coord/once/report/{key}"] = {"state": state, "began": began, "explicit": True}
+    job = parsed("job", "show", "report", "-d", str(workdir))
+    assert (job["state"], [attempt["key"] for attempt in job["attempts"]]) == ("failing", ["a", "z"])
 
 
 def test_bad_input_and_a_stopped_member(here, workdir):

@@ -1,6 +1,7 @@
 """`coord once ls` shows the next due time of each schedule."""
 
 import time
+from contextlib import ExitStack
 
 import pytest
 
@@ -60,8 +61,10 @@ def test_schedules_are_listed_by_a_running_and_a_stopped_member(workdir):
 
 def test_overdue_schedules_are_marked(workdir):
     at, due = ("-d", str(workdir / "d")), time.time() - 7200
-    with coord.Node("a", data_dir=workdir / "d", registry=None) as node:
-        for name, period in {"abandoned": 86_400, "hung": 3600, "slow": 86_400}.items():
+    with coord.Node("a", data_dir=workdir / "d", registry=None) as node, ExitStack() as holds:
+        for name, period in {"abandoned": 86_400, "dead": 86_400, "hung": 3600, "slow": 86_400}.items():
+            if name in ("hung", "slow"):
+                holds.enter_context(node.lock(f"once:{name}"))
             times = {"since": 0, "next": due, "following": due + period, "renewed": 0}
             node.config[f"coord/schedule/{name}/1"] = {"when": period, "tz": "UTC", **times}
             node.config[record_path(name, period_key(due - period))] = {"state": "done", "began": due - period}
@@ -69,8 +72,9 @@ def test_overdue_schedules_are_marked(workdir):
                 node.config[record_path(name, period_key(due))] = {"state": "running", "began": due}
         listed, text = parsed("once", "ls", *at), output("once", "ls", *at)
     hours = {one["name"]: one["schedule"]["overdue"] // 3600 for one in listed}
-    assert hours == {"abandoned": 2, "hung": 1, "slow": 0}
-    abandoned, hung, slow = (line.split()[-1] for line in text.splitlines()[-3:])
+    assert hours == {"abandoned": 2, "dead": 2, "hung": 1, "slow": 0}
+    assert [one["state"] for one in listed if one["state"] != "done"] == ["interrupted", "running", "running"]
+    abandoned, _, hung, slow = (line.split()[-1] for line in text.splitlines()[-4:])
     assert (int(abandoned.removesuffix("s")) // 3600, int(hung.removesuffix("s")) // 3600, slow) == (2, 1, "-")
 
 

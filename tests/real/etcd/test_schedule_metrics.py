@@ -43,6 +43,8 @@ def test_every_declaring_client_reports_a_schedule_whichever_runs_it(shared_etcd
         repaired.set()
         until(lambda: all_above(now, "last_success_timestamp_seconds"), "both report the success")
         until(lambda: all_above(now, "next_due_timestamp_seconds"), "both report a later due time")
+        clients[0].unschedule("rare")
+        until(lambda: values("overdue_seconds", "rare") == [None, None], "a withdrawn schedule is not reported")
 
 
 def test_the_job_command_works_on_etcd_and_a_client_reports_the_pause(shared_etcd, group):

@@ -109,7 +109,7 @@ class Deployment:
 
     def summary(self):
         replica = self.group._replica(self.group.leader().name)
-        (summary,) = replica.schedule_index.summaries(job_summaries(replica), self.now)
+        (summary,) = replica.schedule_index.summaries(job_summaries(replica, self.now), self.now)
         return summary
 
     # -- time

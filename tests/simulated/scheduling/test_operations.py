@@ -134,9 +134,13 @@ def test_a_time_limit_frees_a_schedule_whose_hung_run_has_already_lost_its_lock(
     assert seconds(single) == [5, 10, 15, 20]
 
 
-def test_a_cancel_ignores_a_holder_that_has_not_started_its_run(single):
+def test_a_cancel_frees_the_lock_of_a_holder_that_has_not_started_its_run(single):
     single.declare(HOUR)()
-    with single.group["a"].lock("once:job"), pytest.raises(coord.CoordError, match="not running"):
+    hold = single.group["a"].lock("once:job").acquire()
+    assert operations.cancel(store(single), "job", "operator") == ("a", None)
+    assert hold.lost.wait(5) and [attempt.state for attempt in attempts(single)] == ["done"]
+    single.group.run(2)
+    with pytest.raises(coord.CoordError, match="not running"):
         operations.cancel(store(single), "job", "operator")
 
 

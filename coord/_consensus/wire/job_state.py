@@ -1,0 +1,149 @@
+"""Defines the state of a job, for `coord job`, `coord once ls`, the status page and the metrics.
+
+The job's lock says whether it is running, and revisions order its attempts. Timestamps come from the clocks of
+different machines, so they decide only between records of earlier releases that have nothing else to compare.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
+from coord._consensus.wire.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, number_in, summarize
+
+
+class JobHolder(NamedTuple):
+    """The holder of a job's lock."""
+
+    owner: str
+    session: int
+    token: int
+    #: Seconds since the grant.
+    held: float
+
+    @property
+    def revision(self) -> int:
+        """The revision of the grant. Only records that were written later can belong to this hold."""
+        return self.token & ((1 << EPOCH_SHIFT) - 1)
+
+
+class StoredRun(NamedTuple):
+    """The record of one period, with its place in the job's history."""
+
+    summary: JobSummary
+    #: The revision at which its latest attempt started or ended.
+    position: int
+    #: The revisions at which its config key was created and last written.
+    created: int
+    revision: int
+    #: The position of the last success that the record knows of, or 0.
+    success: int
+    #: The positions of its earlier unsuccessful attempts, as far as they are stored.
+    earlier: tuple[int, ...]
+
+    @property
+    def order(self) -> tuple[int, int, float]:
+        """A sort key that puts the latest run last."""
+        return self.position, self.created, self.summary.began
+
+    def belongs_to(self, holder: JobHolder | None) -> bool:
+        """Return whether `holder` wrote the record. Read the holder after the record."""
+        # If an earlier release supersedes a run in progress, the position is that of the period's first attempt.
+        written = self.revision if self.summary.state == RUNNING else self.position
+        return holder is not None and written >= holder.revision
+
+    def state(self, holder: JobHolder | None) -> str:
+        """Return the state of the record's latest attempt. Pass the `holder` only to the job's latest run.
+
+        A run records its end before it releases the lock. INTERRUPTED is therefore certain only if the record is still
+        unchanged after the holder was read.
+        """
+        return INTERRUPTED if self.summary.state == RUNNING and not self.belongs_to(holder) else self.summary.state
+
+
+def revision_in(fields: object, name: str = "revision") -> int:
+    """Return the revision that a record or one of its earlier attempts stores in the field `name`, or 0."""
+    return int(number_in(fields.get(name)) or 0) if isinstance(fields, dict) else 0
+
+
+def position_of(record: dict[str, Any], revision: int, created: int = 0) -> int:
+    """Return the revision at which the record's latest attempt started or ended. Return `created` if that is unknown.
+
+    Superseding or renewing a record rewrites it, and saves the original revision in it. Earlier releases do not save
+    it, and it is invalid after the keys were copied to another group.
+    """
+    if "changed" not in record:
+        return revision
+    return saved if created <= (saved := revision_in(record)) <= revision else created
+
+
+def read_run(path: str, record: Any, revision: int, created: int = 0, version: int = 0) -> StoredRun | None:
+    """Return the run at the config key `path`, or None if the value is not a job record. See `Entry` for the rest."""
+    if (summary := summarize(path, record)) is None:
+        return None
+    # The first releases mark no rewrite, but they write a record only twice per attempt unless it is superseded.
+    is_superseded = "explicit" not in record and version > 2 * summary.tries
+    position = created if is_superseded else position_of(record, revision, created)
+    success = position if summary.state == DONE else revision_in(record, "success_revision")
+    earlier = record["earlier"] if summary.state != DONE and isinstance(record.get("earlier"), list) else ()
+    failed = tuple(revision_in(one) for one in earlier if isinstance(one, dict) and one.get("state") != DONE)
+    return StoredRun(summary, position, created, revision, success if success <= position else 0, failed)
+
+
+def recent_runs(runs: Sequence[StoredRun]) -> list[StoredRun]:
+    """Return those of a job's `runs` that can affect `latest_run`, even in combination with further runs."""
+    success = max(run.success for run in runs)
+    return [run for run in runs if run.position >= success]
+
+
+def latest_run(runs: Sequence[StoredRun]) -> StoredRun:
+    """Return the latest of a job's `runs`, with the job's last success and failure count in its summary.
+
+    The latest record alone is not enough. It omits runs that were given a different period key explicitly, and it
+    contains no history if an earlier release wrote it.
+    """
+    last = max(runs, key=attrgetter("order"))
+    best = max(runs, key=lambda run: (run.success, run.summary.last_success))
+    last_success = best.summary.last_success
+    if not last.success and last.summary.last_success > last_success:
+        return last  # an earlier release has carried over a success whose own record is gone
+    failures = sum(_failures_after(best.success, run, run is last) for run in runs)
+    if last.summary.last_success == last_success:
+        # Its own count includes the runs whose records have expired.
+        failures = max(failures, last.summary.failures)
+    return last._replace(summary=last.summary._replace(last_success=last_success, failures=failures))
+
+
+def job_state(name: str, last: StoredRun | None, holder: JobHolder | None, now: float) -> JobSummary | None:
+    """Return the state of a job, given the result of `latest_run` and the holder of its lock. None if it has neither.
+
+    A run has no record before it has started, or after it has outlived the record's TTL. Its period key is then "", and
+    its start is derived from `now`, a Unix timestamp.
+    """
+    job = None if last is None else last.summary
+    if last is not None and last.state(holder) == INTERRUPTED:
+        job = last.summary._replace(state=INTERRUPTED, failures=last.summary.failures + 1)
+    if holder is None:
+        return job
+    if last is not None and last.belongs_to(holder):
+        return last.summary._replace(state=RUNNING)
+    history = (0.0, 0) if job is None else (job.last_success, job.failures)
+    return JobSummary(name, *history, "", RUNNING, 1, holder.owner, now - holder.held, None, "")
+
+
+def _failures_after(success: int, run: StoredRun, is_last: bool) -> int:
+    """Count the unsuccessful attempts of `run` after the position `success`, except for one that may be in progress."""
+    summary = run.summary
+    if summary.state == DONE or run.position < success:
+        return 0
+    is_open = summary.state == RUNNING
+    if run.created <= success:
+        ended = sum(position > success for position in run.earlier) + (not is_open)
+    elif run.success or not summary.last_success:
+        ended = summary.tries - is_open
+    else:
+        # An earlier release wrote the record. If the run is a repeat, only `failures` omits its successful attempt.
+        ended = min(summary.tries - is_open, summary.failures)
+    return ended + (is_open and not is_last)

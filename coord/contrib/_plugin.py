@@ -18,7 +18,7 @@ def restartable(here: Handle) -> Coordinator:
 
 
 def serve_in_background(caller: Caller) -> None:
-    """Make this process serve. Never blocks, and keeps retrying, so that the application runs without the group."""
+    """Make this process serve. Connects and retries on a thread, so that the application runs without the group."""
     caller.serving.request()
     if caller.starter is not None:
         caller.starter.reopen()

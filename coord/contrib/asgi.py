@@ -15,9 +15,10 @@ from typing import Any
 import coord.aio
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
+from coord._platform.event_loops import outcome_of
 from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS
-from coord.aio.bridge import bridge_of
+from coord.aio.bridge import bridge_of, spawn
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 
 _log = Log("coord.host")
@@ -46,7 +47,7 @@ def lifespan(here: Handle, own: Lifespan | None = None) -> Lifespan:
         caller.serving.suspend("the application is starting")
         try:
             if caller.starter is not None:
-                caller.starter.reopen()  # tests run the lifespan repeatedly
+                await outcome_of(spawn(caller.starter.reopen))  # tests run the lifespan repeatedly
             async with (own or _event_handlers)(app) as state:
                 caller.serving.suspend("")
                 serve_in_background(caller)

@@ -68,7 +68,10 @@ class Starter(Protocol):
         """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
 
     def reopen(self) -> None:
-        """Make the coordinator start at its next use, even if it has been stopped or is not lazy."""
+        """Make the coordinator start at its next use, even if it has been stopped or is not lazy.
+
+        Blocks only while an earlier stop has yet to complete, and raises Unavailable if that takes too long.
+        """
 
     def connect_soon(self) -> None:
         """Start the coordinator in the background, and retry until it runs or is stopped. Never blocks."""

@@ -18,6 +18,7 @@ from coord._features.calls.caller import Caller
 from coord._platform import forks, uwsgi
 from coord._platform.clock import clock
 from coord._platform.logs import Log
+from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.threads import Bell, start_thread, wait_for, wait_in_slices
 from coord.errors import ClosedError, Unavailable
 
@@ -114,12 +115,15 @@ class Lifecycle:
         self._caller.serving.request()
         with self._startup_lock(timeout) as deadline:
             if self._stopped and not self._starting:
-                if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
-                    raise self._busy("stopping", timeout)
+                self._await_stops(deadline, timeout)
                 self._begin(deadline, restart=True)
             elif self._caller.loop is None and not self._starting:
                 self._begin(deadline)
         self._caller.running_loop().check()
+
+    def _await_stops(self, deadline: float, timeout: float) -> None:
+        if not self._stop_ended.wait_for(lambda: not self._stops, deadline - clock()):
+            raise self._busy("stopping", timeout)
 
     def _leave_to_workers(self) -> None:
         """Make each forked child behave as if this process had started the coordinator."""
@@ -145,10 +149,14 @@ class Lifecycle:
             )
 
     def reopen(self) -> None:
-        """Make the coordinator start at its next use, even if it has been stopped or is not lazy."""
         if self._stopped:
-            self._stopped = False
-            self._reset_run(forked=False)
+            # A stop during a start is left to the starting thread, which still uses the state of that run.
+            timeout = self._timeout + _STOP_SECONDS + FINISH_SECONDS
+            with self._startup_lock(timeout) as deadline:
+                self._await_stops(deadline, timeout)
+                if self._stopped:
+                    self._stopped = False
+                    self._reset_run(forked=False)
         self._caller.start_pending |= self._caller.loop is None
 
     def start_if_waiting(self, seconds: float) -> bool:
@@ -302,3 +310,5 @@ class Lifecycle:
                     time.sleep(pause)
                     pause = min(2 * pause, _RETRY_MAX)
         self._attaching = False
+        if not self._stopped:
+            self.connect_soon()  # a call after the last check has relied on this thread

@@ -11,6 +11,8 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls import serving
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import backend_of
 from coord._platform import frameworks
 from coord.contrib import asgi, wsgi
 from frameworks.server import Server
@@ -107,6 +109,32 @@ def test_the_work_runs_inside_the_own_lifespan_each_time(directory, make):
         asyncio.run(main())
         assert steps == ["startup", "elected", "finished", "shutdown"]
         steps.clear()
+
+
+def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
+    """Short tests with a TestClient do this."""
+    starter, backend, steps = caller_of(here).starter, backend_of(here), []
+    begin_run, forget_run, reopen = backend.begin_run, backend.forget_run, starter.reopen
+
+    def slow_begin_run(timeout):
+        steps.append("starting")
+        until(lambda: "reopening" in steps)
+        begin_run(timeout)
+        steps.append("started")
+
+    monkeypatch.setattr(backend, "begin_run", slow_begin_run)
+    monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
+    ran, lifespan = declare(here), asgi.lifespan(here)
+
+    async def main():
+        async with lifespan(None):
+            await asyncio.to_thread(until, lambda: "starting" in steps)
+        monkeypatch.setattr(starter, "reopen", lambda: (steps.append("reopening"), reopen()))
+        async with lifespan(None):
+            await asyncio.to_thread(until, lambda: len(ran) == 3)
+
+    asyncio.run(main())
+    assert steps[:4] == ["starting", "reopening", "started", "reset"]
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

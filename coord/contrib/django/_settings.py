@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from inspect import signature
 
@@ -25,4 +26,7 @@ def from_settings() -> coord.Client:
     try:
         return coord.from_env(**arguments)
     except ConfigurationError as error:
-        raise ConfigurationError(f"{error} In Django, the arguments are the keys of settings.COORD.") from error
+        if not given and not re.search(r"\b[a-z_]+=", str(error)):
+            raise  # it concerns only variables
+        hint = "In Django, the arguments are the keys of settings.COORD."
+        raise ConfigurationError(f"{str(error).removesuffix('.')}. {hint}") from error

@@ -99,6 +99,12 @@ def test_wrong_settings_are_named(project, settings, message):
     assert "settings.COORD" in printed.splitlines()[-1] or "INSTALLED_APPS" in settings
 
 
+def test_a_wrong_variable_is_not_blamed_on_the_settings(project):
+    project.configure("import os; os.environ['COORD_VOTERS'] = 'three'")
+    printed = project.script("from coord.contrib.django import here", code=1)
+    assert printed.splitlines()[-1].endswith("COORD_VOTERS must be an integer, got 'three'")
+
+
 def test_a_server_without_lifespan_events_is_reported(project):
     source = """
 from coord.contrib.django import get_asgi_application

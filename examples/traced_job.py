@@ -16,7 +16,7 @@ exporter = ConsoleSpanExporter(formatter=lambda span: f"span {span.name} with {'
 provider.add_span_processor(SimpleSpanProcessor(exporter))
 tracer = provider.get_tracer(__name__)
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=directory) as here:
+with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=directory) as here:
 
     @here.wrap_work
     @contextmanager

@@ -20,11 +20,12 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import coord.aio
+import coord.contrib.asgi
 
 engine = create_async_engine(os.environ["DATABASE_URL"])
 Session = async_sessionmaker(engine)
 
-here = coord.aio.open(data_dir=Path(__file__).parent / "data")  # starts nothing yet
+here = coord.aio.from_env(data_dir=Path(__file__).parent / "data")  # starts nothing yet
 # If a worker dies during a commit, another worker finishes it. Recovery does not share the requests' pool, because all
 # of that pool's connections may be waiting for the rows that recovery must unlock.
 here.transactions.register("orders", connect=create_async_engine(engine.url, poolclass=NullPool).connect)
@@ -40,13 +41,12 @@ class Order(Base):
 
 
 @asynccontextmanager
-async def lifespan(app):
-    async with here:  # recovery uses this event loop until the block ends
-        yield
+async def close_database(app):
+    yield
     await engine.dispose()
 
 
-app = FastAPI(lifespan=lifespan)
+app = FastAPI(lifespan=coord.contrib.asgi.lifespan(here, close_database))  # recovery runs on this event loop
 
 
 @app.post("/orders/{id}")

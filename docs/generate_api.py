@@ -62,7 +62,7 @@ SECTIONS = [
     (
         "Testing",
         "Guide: [testing](../guides/testing.md).",
-        "testing.in_memory testing.Group testing.check_participant",
+        "testing.in_memory testing.skip_retry_delays testing.Group testing.check_participant",
     ),
     (
         "Transactions",

@@ -16,7 +16,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from datetime import datetime, timezone
 from pathlib import Path
+
+from apscheduler.schedulers.background import BackgroundScheduler
 
 import coord
 from benchmarks.processes import ROOT, Failed, temporary_directory, usage_of
@@ -40,7 +43,7 @@ def percentiles(delays: Iterable[float]) -> str:
     ordered = sorted(delays)
     if not ordered:
         raise Failed("The job never ran.")
-    return " | ".join(f"{ordered[math.ceil(share * len(ordered)) - 1]:.3f} s" for share in (0.5, 0.99, 1.0))
+    return " | ".join(f"{ordered[math.ceil(share * len(ordered)) - 1]:.4f} s" for share in (0.5, 0.99, 1.0))
 
 
 def table(heading: str, rows: Iterable[str]) -> None:
@@ -60,13 +63,33 @@ def spread(workers: int) -> list[int]:
     return [len(range(machine, workers, 3)) for machine in range(3)]
 
 
+@contextmanager
+def apscheduler(offset: float) -> Iterator[list[tuple[int, float]]]:
+    """Run an APScheduler job in this process, `offset` seconds after each second. Yields each second and its delay."""
+    runs: list[tuple[int, float]] = []
+
+    def job() -> None:
+        second, delay = divmod(time.time() - offset, 1)
+        runs.append((int(second), delay))
+
+    scheduler = BackgroundScheduler(timezone="UTC")
+    first = datetime.fromtimestamp(math.floor(time.time()) + offset, timezone.utc)
+    scheduler.add_job(job, "interval", seconds=1, start_date=first)
+    scheduler.start()
+    try:
+        yield runs
+    finally:
+        scheduler.shutdown()
+
+
 def steady(setups: Sequence[str], workers: int, seconds: int) -> None:
-    """Run all setups concurrently with a period of 1 s. Their clocks are offset, so that their due times alternate."""
+    """Run all setups and APScheduler concurrently with a period of 1 s. Their due times alternate."""
     with ExitStack() as stack:
-        fleets = []
+        fleets, offset = [], 1 / (len(setups) + 1)
+        baseline = stack.enter_context(apscheduler(offset))
         for number, kind in enumerate(setups):
             machines = [4] if kind == "uvicorn" else spread(workers)
-            fleets.append(stack.enter_context(Fleet(kind, machines, clock_offset=number / len(setups))))
+            fleets.append(stack.enter_context(Fleet(kind, machines, clock_offset=number * offset)))
             fleets[-1].start()
         first = math.ceil(time.time() + SETTLE_SECONDS)
         time.sleep(first + seconds + 1 - time.time())
@@ -76,6 +99,8 @@ def steady(setups: Sequence[str], workers: int, seconds: int) -> None:
             distinct = len({run.due for run in runs})
             counts = sum(fleet.machines), len(runs), len(runs) - distinct, seconds - distinct, len(fleet.overlaps())
             rows.append(" | ".join([fleet.kind, *map(str, counts), percentiles(run.time - run.due for run in runs)]))
+        delays = [delay for second, delay in baseline if first <= second < first + seconds]
+        rows.append(f"APScheduler | 1 | {len(delays)} | - | {seconds - len(delays)} | - | {percentiles(delays)}")
         table(
             f"period 1 s, {seconds} s | workers | runs | duplicates | missing | overlaps | delay p50 | p99 | max", rows
         )

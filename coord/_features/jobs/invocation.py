@@ -35,6 +35,7 @@ from coord.errors import (
     Conflict,
     CoordError,
     LockLost,
+    Moved,
     OutcomeUnknown,
     QueueFull,
     QuotaExceeded,
@@ -422,7 +423,7 @@ class JobInvocation:
     def _record_end(self, failure: rules.Failure | None, now: float) -> None:
         self._hold.check()
         if failure is None and self.with_success is not None and (extra := self.with_success()) is not None:
-            with suppress(Conflict, QuotaExceeded):
+            with suppress(Conflict, Moved, QuotaExceeded):  # a group that is moving accepts only the run's record
                 self._recorder.end(None, now, extra=extra)
                 self.is_success_extended = True
                 return

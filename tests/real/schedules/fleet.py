@@ -10,7 +10,7 @@ import signal
 import tempfile
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -67,7 +67,7 @@ class Fleet(ExitStack):
         super().__init__()
         self.kind, self.machines, self.period, self._servers = kind, machines, period, []
         self._releases = {f"m{number}": path for number, path in (releases or {}).items()}
-        self._release_by_server = {}
+        self._earlier_servers = set()
         self._directory = Path(directory or self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
         fcntl.flock(self.enter_context((self._directory / "journal").open("w")), fcntl.LOCK_EX)
         generate(str(self._directory / "key"))
@@ -171,9 +171,11 @@ class Fleet(ExitStack):
         """Return the process ids of what was started directly, such as the masters of gunicorn."""
         return {server.process.pid for server in self._servers}
 
-    def release_of(self, pid):
-        """Return the directory of the earlier release that a live worker runs, or None for this release."""
-        return self._release_by_server[os.getpgid(pid)]
+    def runs_earlier_release(self, pid):
+        """Return whether `pid` is a live worker of an earlier release."""
+        with suppress(ProcessLookupError):
+            return os.getpgid(pid) in self._earlier_servers
+        return False
 
     def log(self):
         return "".join(server.log() for server in self._servers)
@@ -189,4 +191,5 @@ class Fleet(ExitStack):
         # `python -m` imports from its working directory first.
         server = Server(directory, *command, data=self._directory / name, variables=variables, cwd=directory)
         self._servers.append(self.enter_context(server))
-        self._release_by_server[server.process.pid] = self._releases.get(name)
+        if name in self._releases:
+            self._earlier_servers.add(server.process.pid)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import signal
+
 import pytest
 
 from schedules.fleet import Fleet
@@ -32,8 +35,10 @@ def test_workers_share_the_runs_without_duplicates_or_overlaps(kind, machines):
         fleet.prolong_next_run(1.3)  # The other workers reach the next due time during this run.
         (slow,) = fleet.wait(lambda: fleet.events("prolonged"), "the long run")
         fleet.wait(lambda: any(end.due > slow.due for end in fleet.events("end")), "a run after the long one")
-        masters = fleet.server_pids() if kind == "gunicorn-preload" else set()
-        fleet.wait(lambda: len({end.pid for end in fleet.events("end")} - masters) >= 2, "runs in two workers")
+        masters, last = fleet.server_pids() if kind == "gunicorn-preload" else set(), fleet.events("end")[-1]
+        assert last.pid not in masters
+        os.kill(last.pid, signal.SIGTERM)  # The preferred worker would otherwise perform every run.
+        fleet.wait(lambda: fleet.events("end")[-1].pid != last.pid, "a run in another worker")
         log = fleet.log()
         fleet.stop()
         assert not fleet.duplicates(), f"due times ran twice: {fleet.events('start')}"

@@ -24,11 +24,14 @@ def runs_after(fleet: Fleet, moment: float, kind: str = "end") -> list[Event]:
 
 
 def preferred(fleet: Fleet) -> int:
-    """Wait until one worker has completed two runs in a row, and return its pid early in the following period."""
+    """Wait until one worker has completed two runs in a row, and return its pid early in the following period.
+
+    Workers of 0.3.0 compete for every run, so their runs do not count.
+    """
     since = time.time()
 
     def find() -> int | None:
-        pids = [end.pid for end in runs_after(fleet, since)[-2:]]
+        pids = [end.pid for end in runs_after(fleet, since) if not fleet.runs_earlier_release(end.pid)][-2:]
         return pids[0] if len(pids) == 2 and pids[0] == pids[1] else None
 
     pid: int = fleet.wait(find, "two runs in one worker")

@@ -30,11 +30,7 @@ def test_workers_of_0_3_share_a_schedule_with_this_release(tmp_path_factory: pyt
     older = unpack(RELEASE_0_3, tmp_path_factory.getbasetemp())
     with Fleet("gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}) as fleet:
         fleet.start()
-
-        def have_all_releases_run() -> bool:
-            faults.freeze(fleet)
-            return {fleet.release_of(end.pid) for end in fleet.events("end")} == {None, older}
-
-        fleet.wait(have_all_releases_run, "runs in both releases")
+        assert all(fleet.runs_earlier_release(start.pid) for start in faults.freeze(fleet))
+        faults.preferred(fleet)  # this release runs the job again
         fleet.stop()
         journal.check(fleet.events(*journal.KINDS))

@@ -144,11 +144,6 @@ class Candidate:
         return bool(self.elected_hooks) and not self.occupied
 
     @property
-    def has_work(self) -> bool:
-        """Whether a term runs any of the application's code."""
-        return bool(self.elected_hooks or self.revoked_hooks or self.jeopardy_hooks or self.occupied)
-
-    @property
     def _is_paused(self) -> bool:
         return self.is_served and not self._caller.serving.active
 

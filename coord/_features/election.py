@@ -511,8 +511,8 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.wanted
 
 
-def begin_close_all(caller: Caller, *, only_with_work: bool) -> list[tuple[Candidate, Term | None]]:
+def begin_close_all(caller: Caller) -> list[tuple[Candidate, Term | None]]:
     """Close the candidates without waiting for its work. Returns the candidates with their terms."""
     with registering.lock:
         elections = [election for handles in caller.elections.values() for election in handles]
-    return [election._begin_close() for election in elections if election._candidate.has_work or not only_with_work]
+    return [election._begin_close() for election in elections]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from coord._consensus.wire.job_summary import LOCK
 from coord._features.election import begin_close_all
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS, is_finishing_early
+from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS
 
 if TYPE_CHECKING:
     from coord._features.calls.caller import Caller
@@ -27,8 +27,7 @@ def begin_finishing(caller: Caller) -> None:
         caller.schedule_timer.begin_close()
     for worker in caller.shard_workers[:]:
         worker.begin_close()
-    # An exit handler may still call a `leader_only` function.
-    caller.jobs.closing += begin_close_all(caller, only_with_work=is_finishing_early())
+    caller.jobs.closing += begin_close_all(caller)
 
 
 def finish(caller: Caller, timeout: float) -> bool:

@@ -1,4 +1,4 @@
-"""Finds out at exit whether the application has ended, before `concurrent.futures` starts to refuse work.
+"""Runs the exit handlers once the application has ended, before `concurrent.futures` starts to refuse work.
 
 Python runs the exit hooks of `threading`, which close all executors, then waits for non-daemon threads, and only then
 runs `atexit`. It has no public hook for the first step.
@@ -6,6 +6,7 @@ runs `atexit`. It has no public hook for the first step.
 
 from __future__ import annotations
 
+import atexit
 import sys
 import threading
 import time
@@ -15,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import process as process_pools
 from concurrent.futures import thread as thread_pools
 from contextlib import suppress
+from multiprocessing import util
 from typing import Any
 
 from coord._platform.clock import clock
@@ -28,6 +30,19 @@ def before_executors_close(hook: Callable[[], None]) -> None:
     """Call `hook` when the main thread has ended, while executors still accept work. Forked children inherit it."""
     with suppress(RuntimeError, AttributeError):  # the exit has already started, or Python has no such hooks
         threading._register_atexit(hook)  # type: ignore[attr-defined]
+
+
+def run_exit_handlers() -> bool:
+    """Run and unregister the `atexit` handlers, before executors close. Return False if that is not safe yet."""
+    # Before Python 3.13, a child of `multiprocessing` has its parent's handlers, and starts its own exit earlier.
+    if util.is_exiting() or not has_application_ended():
+        return False
+    # This handler waits for all children, and those of a process pool end only when it closes.
+    join_children = util._exit_function  # type: ignore[attr-defined]
+    atexit.unregister(join_children)
+    atexit._run_exitfuncs()
+    atexit.register(join_children)
+    return True
 
 
 def application_threads() -> list[threading.Thread]:

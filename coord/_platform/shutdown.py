@@ -3,8 +3,8 @@
 Other processes then need not wait for their sessions to expire. Nothing runs if the process is killed or terminated by
 an unhandled signal. SIGTERM is handled only if the application opts in.
 
-The work finishes as soon as the application has ended, while executors still accept tasks. The coordinators stop later,
-in an `atexit` handler, because the application's own handlers may use them.
+The work may need executors, which Python closes before it runs `atexit`. All exit handlers therefore run a step early,
+in their usual order, because those of the application may use coord or tell its work to end.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ import os
 import signal
 import sys
 import threading
-from typing import Literal, Protocol
+from typing import Protocol
 
+from coord._platform import exit_threads
 from coord._platform.clock import clock
-from coord._platform.exit_threads import application_threads, before_executors_close, has_application_ended
 from coord._platform.forks import WeakOrderedSet
 from coord.errors import ConfigurationError
 
@@ -47,21 +47,18 @@ _started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
-#: How far the exit has got, and the seconds that it has already waited for running work.
-_phase: Literal["running", "finishing", "handlers", "stopping"] = "running"
-_waited = 0.0
 
 
 def register(obj: Stoppable, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
-    global _pid, _phase, _waited
+    global _pid
     if _pid != os.getpid():
         if not _pid:
+            exit_threads.before_executors_close(_exit_early)
             atexit.register(_stop_all)
-            before_executors_close(_finish_early)
-        _pid, _phase, _waited = os.getpid(), "running", 0.0
+        _pid = os.getpid()
         _started.clear()
         _leaving.clear()
         _hook_into_child_exit()
@@ -72,16 +69,6 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
 def unregister(obj: Stoppable) -> None:
     _started.discard(obj)
     _leaving.discard(obj)
-
-
-def is_finishing_early() -> bool:
-    """Return whether the exit is waiting for running work, and has yet to run the application's exit handlers."""
-    return _phase == "finishing"
-
-
-def in_exit_handler() -> bool:
-    """Return whether the caller is an exit handler of the application that runs after the work has finished."""
-    return _phase == "handlers" and threading.get_ident() == threading.main_thread().ident
 
 
 def exit_on_sigterm(wanted: bool) -> None:
@@ -123,46 +110,31 @@ def _stop_after_threads() -> None:
     """Stop all objects once the application's threads have ended. Before Python 3.13, finalizers run earlier."""
 
     def wait_and_stop() -> None:
-        while threads := application_threads():
+        while threads := exit_threads.application_threads():
             threads[0].join()
         _stop_all()
 
-    _finish_early()
-    if application_threads():
+    if not exit_threads.has_application_ended():
         # Not on this thread: an executor's threads end only after the finalizers have returned.
         threading.Thread(target=wait_and_stop, name="coord-exit", daemon=False).start()
     else:
         _stop_all()
 
 
-def _finish_early() -> None:
-    """Finish the running work, unless threads of the application continue and may rely on it."""
-    global _phase, _waited
-    is_needed = _pid == os.getpid() and _phase == "running" and (_started.all() or _leaving.all())
-    if is_needed and has_application_ended():
-        # If Ctrl-C interrupts the wait, `_stop_all` must not wait again.
-        started, _phase, _waited = clock(), "finishing", FINISH_SECONDS
-        try:
-            _finish_all(started)
-            _waited = clock() - started
-        finally:
-            _phase = "handlers"
+def _exit_early() -> None:
+    """Run the exit handlers now, unless threads of the application continue and may rely on the work."""
+    if _pid == os.getpid() and (_started.all() or _leaving.all()) and exit_threads.run_exit_handlers():
+        _stop_all()  # since Python 3.13, a child of `multiprocessing` does not inherit this handler
 
 
-def _finish_all(started: float) -> None:
-    everything = _started.all() + _leaving.all()
+def _stop_all(**signal_arguments: object) -> None:
+    if _pid != os.getpid():
+        return
+    started, everything = clock(), _started.all() + _leaving.all()
     for obj in everything:
         obj.begin_finishing()
     for obj in everything:
         obj.finish(max(0.0, started + FINISH_SECONDS - clock()))
-
-
-def _stop_all(**signal_arguments: object) -> None:
-    global _phase
-    if _pid != os.getpid():
-        return
-    started, _phase = clock() - _waited, "stopping"
-    _finish_all(started)
     now = clock()
     for objects, deadline in (
         (_started, now + _EXIT_SECONDS),

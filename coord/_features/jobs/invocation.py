@@ -26,7 +26,6 @@ from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, abandon, gate_notice
 from coord._platform.logs import Log
-from coord._platform.shutdown import in_exit_handler
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord.errors import (
@@ -175,7 +174,7 @@ class JobInvocation:
         self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
         self._store.hold = hold
         with self._jobs.condition:
-            if self._jobs.stopping and not in_exit_handler():
+            if self._jobs.stopping:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads[self] = self._thread

@@ -127,3 +127,36 @@ while not as_leader():
 atexit.register(lambda: print(here.once("last", key="k")(lambda: "ran")(), as_leader()))
 """
     assert output(tmp_path, program) == "ran led"
+
+
+def test_an_exit_handler_of_the_application_can_end_a_run(tmp_path):
+    program = """
+here, stop = connect(), threading.Event()
+here.schedule("export", 1)(lambda: (started.set(), print(stop.wait(60))))
+atexit.register(lambda: (print(here._caller.jobs.stopping), stop.set()))
+started.wait()
+"""
+    assert output(tmp_path, program).split()[:2] == ["False", "True"]
+
+
+def test_a_child_does_not_run_the_exit_handlers_of_its_parent(tmp_path):
+    program = """
+def main():
+    global here
+    here = connect()
+    threading.Thread(target=time.sleep, args=(0.1,)).start()
+
+atexit.register(print, "handler")
+child = multiprocessing.get_context("fork").Process(target=main); child.start(); child.join()
+"""
+    assert output(tmp_path, program) == "handler"
+
+
+def test_an_idle_process_pool_does_not_block_the_exit_handlers(tmp_path):
+    program = """
+from concurrent.futures import ProcessPoolExecutor
+here, idle = connect(), ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+multiprocessing.get_logger()  # moves the handler that joins all children to the front
+print(idle.submit(abs, -1).result())
+"""
+    assert output(tmp_path, program) == "1"

@@ -111,7 +111,8 @@ def test_malformed_dns_names(given: Any, error: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "prefix"), [("orders-7d4b.shop.local", "orders-7d4b-"), ("x" * 200, "x" * 54 + "-"), ("ü ~", "node-")]
+    ("host", "prefix"),
+    [("orders-7d4b.shop.local", "orders-7d4b-"), ("x" * 200, "x" * 26 + "--" + "x" * 26 + "-"), ("ü ~", "node-")],
 )
 def test_generated_names_are_valid_and_distinct(host: str, prefix: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "gethostname", lambda: host)

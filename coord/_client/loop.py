@@ -108,6 +108,8 @@ class Loop:
         self._conditions = ConditionWaiters()
         #: (when, tiebreaker, function). Only the loop's thread touches it.
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
+        #: The id of the loop's thread during an iteration, and otherwise 0.
+        self._working_in = 0
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
         #: Called on the loop thread about once a second, without causing an extra wake-up.
@@ -363,7 +365,10 @@ class Loop:
     def later(self, seconds: float, function: Callable[[], None]) -> None:
         """Schedule `function` on the loop thread after `seconds`. It never runs if the loop ends first."""
         entry = (self.clock() + seconds, next(self._timer_numbers), function)
-        self.post(lambda: heapq.heappush(self._timers, entry))
+        if seconds > 0 and self._working_in == threading.get_ident():
+            heapq.heappush(self._timers, entry)  # this iteration has yet to compute its deadline
+        else:
+            self.post(lambda: heapq.heappush(self._timers, entry))
 
     def executor(self, name: str) -> Dispatcher:
         """Return a new dispatcher that runs user code serially. Its thread starts with the first task."""
@@ -528,7 +533,9 @@ class Loop:
         if not self._many:
             lower_switch_interval(self)
         with self._fork_guard.lock:
+            self._working_in = threading.get_ident()
             due = self._work()
+            self._working_in = 0
         now = clock()
         self._worked = worked = now - started
         engine.counters.busy += worked

@@ -244,6 +244,9 @@ class VirtualLoop(Loop):
         self.process.calls.append(function)
         self._schedule_iteration()
 
+    def defer(self, function: Callable[[], Any]) -> None:
+        self.post(function)
+
     def later(self, seconds: float, function: Callable[[], None]) -> None:
         simulation = self.runtime.simulation
 

@@ -212,7 +212,7 @@ class ScheduleCheck:
         def completion() -> Update | None:
             return schedule.completion(store, *self._key, due, ran=is_pending())
 
-        run.on_cancel, run.with_success = self._on_cancel, completion
+        run.on_cancel, run.with_success, run.is_in_background = self._on_cancel, completion, True
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
         except BaseException as error:

@@ -93,6 +93,8 @@ class JobInvocation:
         #: Returns an update to commit together with the run's success, if that is possible; and whether it was.
         self.with_success: Callable[[], rules.Update | None] | None = None
         self.is_success_extended = False
+        #: Whether a timer performs the run.
+        self.is_in_background = False
         self._caller, self._pid = caller, os.getpid()
         self._store, self._period, self._time_limit = store, period, time_limit
         self._recorder = RunRecorder(store, period, history)
@@ -378,8 +380,8 @@ class JobInvocation:
         if failed:
             count(self._caller, FAILED)
         if (loop := self._caller.loop) is not None:
-            # Publishing the metrics after each of many simultaneous runs would take a quarter of their CPU time.
-            seconds, urgent = loop.clock() - self._started_at, not self._store.is_batched
+            # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
+            seconds, urgent = loop.clock() - self._started_at, not self.is_in_background
             loop.engine.counters.job_ran(self.lock_name, seconds, failed=failed, urgent=urgent)
 
     def _record_success(self) -> None:

@@ -144,6 +144,8 @@ class SchedulePlan:
         self._since = math.inf
         #: When this process last made sure that the key is renewed.
         self._renewed: float | None = None
+        #: The `renewed` that this check has read before a conflict, or -1 if the key was absent.
+        self._seen: float | None = None
 
     def upkeep_at(self, now: float) -> float:
         """Return when a check is needed even if no run is pending, as after a start or after the clock was set back."""
@@ -155,7 +157,7 @@ class SchedulePlan:
 
     def start(self, now: float) -> None:
         """Start a check at the time `now`."""
-        self._now = now
+        self._now, self._seen = now, None
         self.advance(now)
 
     def advance(self, now: float) -> None:
@@ -183,6 +185,7 @@ class SchedulePlan:
         `was_replaced(stored, due, now)` returns whether `due` was skipped because another timetable applied instead.
         """
         timetable, now, since, jitter = self._timetable, self._now, self._since_for(stored), self._jitter
+        seen, self._seen = self._seen, -1 if stored is None else stored["renewed"]
         if stored is None:
             created = {"when": timetable.when, "tz": timetable.tz, "since": since, "renewed": now}
             if self._immediately and self._renewed is None and (first := timetable.latest(now)):
@@ -197,10 +200,13 @@ class SchedulePlan:
                 stored = _with_next(stored | {"since": now}, timetable, timetable.after(now), jitter)
             elif jitter.seconds or "start" in stored:  # a deployment may have changed the jitter
                 stored = _with_next(stored, timetable, stored["next"], jitter)
-        # A start always renews the key, because the alert follows the timetable that was renewed last.
-        if self._renewed is None or (self._is_renewal_due() and not self._renewed < stored["renewed"] <= now):
-            stored = {**stored, "renewed": now}
-        return stored
+        # A start renews the key, because the alert follows the timetable that was renewed last. Workers that start
+        # together share that renewal, or each would repeat its write until all the others have succeeded.
+        if self._renewed is None:
+            renews = seen in (None, stored["renewed"])
+        else:
+            renews = self._is_renewal_due() and not self._renewed < stored["renewed"] <= now
+        return {**stored, "renewed": now} if renews else stored
 
     def accept(self, stored: StoredTimetable) -> None:
         """Record that the value returned by `refreshed` is now stored in the config map."""
@@ -219,7 +225,7 @@ class SchedulePlan:
 
         This process should start that run unless another process starts it first.
         """
-        return None if self._due == self._finished else self._due
+        return None if self._due == self._finished or math.isinf(self._due) else self._due
 
     def may_start(self, now: float) -> bool:
         """Return whether a run for the pending due time may start at the time `now`."""

@@ -198,10 +198,18 @@ class Timer:
 
     def on_call(self, name: str, following: float) -> None:
         """Record that a schedule's function is being called. `following` is its next due time."""
-        self._loop.post(partial(self._on_call, name, following))
+        self._loop.defer(partial(self._on_call, name, following))
+        if self._queued:
+            self._loop.post(self._start_checks)
 
     def on_end(self, name: str, finding: Finding) -> None:
-        self._loop.post(partial(self._on_end, name, finding))
+        """Return a schedule to the timer. The loop is not woken if its next regular iteration is early enough."""
+        has_time = self._checks[name].plan.next_start - self._loop.wall_clock() > 2 * _CLOCK_SECONDS
+        is_idle = has_time and finding == Finding() and self._checks[name].plan.pending() is None
+        if is_idle and not (self._queued or self._withdrawn or name in self._triggers):
+            self._loop.defer(partial(self._on_end, name, finding))
+        else:
+            self._loop.post(partial(self._on_end, name, finding))
 
     def is_unreported(self, problem: object) -> bool:
         """Return whether to log the problem now. Repeats are rate-limited.
@@ -460,7 +468,7 @@ class Timer:
         elif check.step is Step.UPKEEP:
             entry.ready_at = min(max(entry.ready_at, plan.due_start), now)
         elif check.trigger is None:
-            entry.ready_at = now
+            entry.ready_at = max(now, min(now + (wait or 0.0), plan.next_start))
         entry.count_tries(due, finding.tries)
         if finding.has_failed and check.trigger is None:
             entry.count_tries(due, finding.tries or entry.tries + 1)

@@ -214,6 +214,18 @@ def test_workers_share_the_renewals():
     assert key.writes <= 8 + 30 * DAY / RENEW_SECONDS * 1.2
 
 
+@pytest.mark.parametrize("exists", [False, True])
+def test_a_start_does_not_repeat_a_renewal_that_lost_to_another(exists):
+    key = Key()
+    if exists:
+        key.check(key.worker(), T + 1)
+    plan = key.worker()
+    plan.start(T + 5)
+    assert plan.refreshed(key.value, lambda *_: False)["renewed"] == T + 5
+    key.check(key.worker(), T + 4.9)
+    assert plan.refreshed(key.value, lambda *_: False) == key.value
+
+
 def test_a_backfill_or_a_late_write_does_not_move_next_back():
     stored = {"since": T, "next": T + 5 * HOUR, "renewed": T}
     assert completed(HOURLY, stored, T + HOUR, T + HOUR, ran=False) == stored

@@ -33,12 +33,20 @@ def here():
         *[("attempts", value) for value in (0, 1.5, True)],
         *[("retry", value) for value in (-1, math.nan, "60")],
         *[(name, value) for name in ("time_limit", "lock_delay") for value in (-1, math.nan, True)],
+        *[("jitter", value) for value in (-1, math.nan, math.inf, True, None, "5", 60, 61)],
+        *[(name, value) for name in ("immediately", "replace") for value in (1, None, "no")],
         *[("name", value) for value in ("", "x" * 201)],
     ],
 )
 def test_an_invalid_argument_is_named_at_the_decorator(argument, value):
     with pytest.raises(coord.ConfigurationError, match=argument):
         coord.Coordinator().schedule(**{"name": "job", "when": 60, argument: value})
+
+
+def test_jitter_must_be_shorter_than_the_shortest_period():
+    coord.Coordinator().schedule("job", "0 9,10 * * *", jitter=3599)
+    with pytest.raises(coord.ConfigurationError, match="due again after 3600 s"):
+        coord.Coordinator().schedule("job", "0 9,10 * * *", jitter=3600)
 
 
 def test_a_function_that_the_timer_cannot_call_is_rejected():

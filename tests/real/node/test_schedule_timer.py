@@ -1,11 +1,14 @@
 """The timer of `schedule` on real threads: thread limits, `stop`, and the lifetime of a schedule."""
 
+import asyncio
 import gc
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import coord
+import coord.aio
 from coord._features.calls.caller import caller_of
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -81,3 +84,59 @@ def test_the_last_of_equal_declarations_runs_without_a_reference_to_it(here):
     gc.collect()
     make_due(here)
     assert until(lambda: ran) == [2]
+
+
+@pytest.mark.parametrize("session_ttl", [10, 300])
+def test_a_client_notices_a_step_of_the_clock(tmp_path, session_ttl):
+    ran = threading.Event()
+    with coord.open(data_dir=tmp_path, registry=None, options=coord.Options(session_ttl=session_ttl)) as here:
+        caller_of(here).loop.wall_clock = lambda: T + 1
+        here.schedule("job", HOUR)(ran.set)
+        make_due(here)
+        assert ran.wait(MAX_WAIT)
+
+
+def test_a_blocked_event_loop_declines_its_runs_instead_of_taking_the_lock(tmp_path):
+    async def main():
+        async with coord.aio.open(data_dir=tmp_path, registry=None) as here:
+            sync, ran = here.sync, asyncio.Event()
+            caller_of(sync).loop.wall_clock = lambda: T + 1
+
+            @here.schedule("job", HOUR)
+            async def job():
+                ran.set()
+
+            def declines():
+                return any({"declined": [0]} in value for _, value in sync.config.items("coord/serving/"))
+
+            def block():
+                make_due(sync)
+                until(declines)
+                return sync.lock("once:job").locked(), sync.config.keys("coord/once/")
+
+            with ThreadPoolExecutor(1) as pool:
+                assert pool.submit(block).result() == (False, [])
+            await asyncio.wait_for(ran.wait(), MAX_WAIT)
+            await asyncio.to_thread(until, lambda: not declines())
+
+    asyncio.run(main())
+
+
+def test_a_restart_keeps_replacements_and_withdrawals(tmp_path):
+    here = coord.open(data_dir=tmp_path, registry=None, lazy=True)
+    caller = caller_of(here)
+    for number in range(100):
+        here.schedule("kept", 1000 * HOUR + number, replace=True)(lambda: None)
+        here.schedule(f"gone/{number}", HOUR)(lambda: None)
+        assert here.unschedule(f"gone/{number}")
+    assert len(caller._waiting_for_start) == len(caller._kept) == 1
+    with here:
+        here.schedule("gone", 1000 * HOUR)(lambda: None)
+        until(lambda: len(here.config.keys("coord/schedule/")) == 2)
+        here.unschedule("gone")
+    with here:
+        kept = caller.schedules["kept"]
+        assert until(lambda: [value for _, value in here.config.items("coord/serving/")]) == [[kept.definition]]
+        assert until(lambda: list(caller.schedule_timer._entries)) == ["kept"]
+    here.unschedule("kept")
+    assert not caller.activities(served=True)

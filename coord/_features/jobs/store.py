@@ -24,7 +24,7 @@ from coord._features.jobs.cleanup import commit_start, only_host
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
 from coord._platform.logs import Log
-from coord.errors import CoordError, QuotaExceeded, Unavailable
+from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 
 _log = Log("coord.jobs")
 
@@ -160,7 +160,7 @@ class CoordinatorStore:
     def commit(self, update: Update, *, fenced: bool = False) -> None:
         try:
             self._commit(update, fenced)
-        except QuotaExceeded:
+        except (QuotaExceeded, Moved):  # a group that is moving accepts only the records of its running jobs
             if (smaller := update.without_details()) == update:
                 raise
             self._commit(smaller, fenced)

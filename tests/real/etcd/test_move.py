@@ -9,6 +9,7 @@ import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from datetime import datetime, timezone
 from unittest import mock
 
 import pytest
@@ -294,6 +295,20 @@ def test_a_schedule_continues_in_etcd_without_repeating_the_run_at_the_close(old
     until(lambda: new.config[path]["next"] > runs[0].timestamp() + 1, "a run in etcd")
     assert new.config[path]["since"] == before["since"]
     assert len(set(runs)) == len(runs) > 1
+
+
+def test_a_backfill_that_ends_during_the_move_is_recorded(old):
+    started, closed, due = threading.Event(), threading.Event(), datetime(2020, 1, 1, tzinfo=timezone.utc)
+    job = old.node.schedule("report", "@yearly")(lambda: started.set() or closed.wait(MAX_WAIT))
+    with ThreadPoolExecutor() as pool:
+        backfill = pool.submit(job, due=due)
+        assert started.wait(MAX_WAIT)
+        moving = pool.submit(old.move)
+        until(lambda: not old.is_open(), "the close")
+        closed.set()
+        assert moving.result(MAX_WAIT).returncode == 0
+        assert backfill.result(MAX_WAIT)
+    assert old.new().config[record_path("report", period_key(due.timestamp()))]["state"] == "done"
 
 
 def test_a_hold_can_be_ended_from_outside(shared_etcd):

@@ -179,6 +179,13 @@ class GroupView(Protocol):
         """
         ...
 
+    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
+        """Read a key without blocking. This method runs on the loop thread, and `done` is called there later.
+
+        `done` gets None if the key is absent, or if it cannot be read in this way. The record may be stale.
+        """
+        ...
+
     def lock(self, name: str, timeout: float | None = None) -> LockFacts: ...
 
     def lock_names(self, prefix: str) -> list[str]:

@@ -182,6 +182,9 @@ class EtcdView:
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _PrefixMirror(self.engine, prefix, changed, ended)
 
+    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
+        self._loop.post(partial(done, None))  # every read of etcd blocks a thread
+
     # -- locks
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:

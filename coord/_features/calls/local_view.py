@@ -25,7 +25,7 @@ from coord._client.view import (
 from coord._client.watches import Event, Watch
 from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.history import InitialEvents
-from coord._consensus.machine.records import PUT, KeyChange
+from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
 from coord._features.calls.caller import Caller
 from coord._member import queries
@@ -189,6 +189,9 @@ class LocalView:
 
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _LocalFollowing(self._loop, prefix, changed, ended)
+
+    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
+        self._loop.post(lambda: done(self._replica.machine.store.get(key)))
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)

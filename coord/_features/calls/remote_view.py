@@ -314,6 +314,13 @@ class RemoteView:
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _RemoteFollowing(self.remote, prefix, changed, ended)
 
+    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
+        def answered(answer: QueryResponse | CoordError) -> None:
+            row = answer.value if isinstance(answer, QueryResponse) and answer.status == OK else None
+            done(None if row is None else _record(row))
+
+        self._loop.post(partial(self.remote.queries.add, Query("get", (key,), answered)))
+
     def observe(
         self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]
     ) -> Callable[[], None]:

@@ -217,8 +217,12 @@ class SchedulePlan:
             self._first, self.due_start, self.next_start = first, math.inf, math.inf
             self.advance(self._now)
         # The key outlives a record that another timetable of the same job has superseded.
-        if self._due <= self._since or stored["next"] == self._following:
+        if self._due <= self._since or self.is_done_in(stored):
             self.finish()
+
+    def is_done_in(self, stored: StoredTimetable | None) -> bool:
+        """Return whether the value of the timetable's key shows that the pending run has completed."""
+        return stored is not None and stored["next"] == self._following
 
     def pending(self) -> float | None:
         """Return the due time of the pending run, or None if there is no pending run.

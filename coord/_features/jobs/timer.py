@@ -22,6 +22,7 @@ from functools import partial
 
 from coord._client.loop import Loop
 from coord._client.view import LeaderInfo
+from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller
@@ -29,6 +30,7 @@ from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import STUCK_MAX, Finding, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule, forget_timetables
 from coord._features.jobs.listing import serving_workers
+from coord._features.jobs.plan import parse
 from coord._features.jobs.presence import Announcer, Followed, Roster, value_of
 from coord._features.jobs.records import LOCK, RETRY_DELAYS, retry_path
 from coord._features.jobs.rules import Trigger
@@ -125,6 +127,8 @@ class Timer:
         #: The schedules that wait for a thread, and the checks that have one.
         self._queued: deque[str] = deque()
         self._checks: dict[str, ScheduleCheck] = {}
+        #: The number of reads that are in flight without a thread.
+        self._peeks = 0
         #: While the function runs: the first due time after that of the run.
         self._running: dict[str, float] = {}
         #: Since when this process has been unable to start a run, and for which schedules it has announced that.
@@ -412,7 +416,7 @@ class Timer:
 
     def _start_checks(self) -> None:
         started, now = 0, self._loop.wall_clock()
-        while self._queued and len(self._checks) - len(self._running) < _CHECKS_MAX and self.may_run:
+        while self._queued and len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run:
             if started == _STARTS_MAX:
                 self._tick_in(0.0)
                 return
@@ -428,6 +432,11 @@ class Timer:
         trigger = None if (found := self._triggers.get(name)) == entry.answered else found
         if plan.upkeep_at(now) <= now:
             step, trigger = Step.UPKEEP, None
+        elif trigger is None and entry.checked != plan.pending() and self._delay(entry):
+            # The preferred worker has most likely completed the run, and confirming that needs no thread.
+            entry.checked, self._peeks = plan.pending(), self._peeks + 1
+            self._caller.view.peek(entry.schedule.path, partial(self._on_peek, entry))
+            return False
         elif not self._is_ready(entry):
             self._unready.setdefault(name, self._loop.clock())
             self._plan(entry, now)
@@ -440,6 +449,14 @@ class Timer:
         thread = self._loop.executor(f"schedule {name}")
         thread.run(partial(_run_and_close, check.work, thread))
         return True
+
+    def _on_peek(self, entry: _Entry, record: KeyRecord | None) -> None:
+        name, self._peeks = entry.name, self._peeks - 1
+        if self._entries.get(name) is entry and name not in self._checks and not self._stopping:
+            if entry.plan.is_done_in(parse(value_of(record))):
+                entry.plan.finish()
+            self._plan(entry, self._loop.wall_clock())
+        self._start_checks()
 
     def _on_call(self, name: str, following: float) -> None:
         if name in self._checks:  # otherwise the run has already been cancelled

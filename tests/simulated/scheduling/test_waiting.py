@@ -46,6 +46,7 @@ def requests(monkeypatch):
         monkeypatch.setattr(owner, method, counted)
 
     spy("read", ConfigMap, "entry", lambda config: config._caller)
+    spy("read", LocalView, "peek", lambda view: view._caller)
     spy("read", LocalView, "lock", lambda view: view._caller)
     spy("write", CoordinatorStore, "commit", lambda store: store._caller)
     spy("lock", Lock, "acquire", lambda lock: lock._caller)

@@ -66,7 +66,7 @@ class Fleet(ExitStack):
         release, by the number of the machine that runs it."""
         super().__init__()
         self.kind, self.machines, self.period, self._servers = kind, machines, period, []
-        self._releases = {f"m{number}": path for number, path in (releases or {}).items()}
+        self.releases = {f"m{number}": path for number, path in (releases or {}).items()}
         self._earlier_servers = set()
         self._directory = Path(directory or self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
         fcntl.flock(self.enter_context((self._directory / "journal").open("w")), fcntl.LOCK_EX)
@@ -186,10 +186,10 @@ class Fleet(ExitStack):
         member = {"name": name, "bind": self._peers[name], "peers": self._peers}
         variables = {"SCHEDULING": json.dumps({**self._settings, "member": member})}
         variables["XDG_RUNTIME_DIR"] = str(directory)  # gunicorn's control socket
-        if name in self._releases:
-            variables["PYTHONPATH"] = search_path(self._releases[name])
+        if name in self.releases:
+            variables["PYTHONPATH"] = search_path(self.releases[name])
         # `python -m` imports from its working directory first.
         server = Server(directory, *command, data=self._directory / name, variables=variables, cwd=directory)
         self._servers.append(self.enter_context(server))
-        if name in self._releases:
+        if name in self.releases:
             self._earlier_servers.add(server.process.pid)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -26,13 +26,13 @@ def runs_after(fleet: Fleet, moment: float, kind: str = "end") -> list[Event]:
 def preferred(fleet: Fleet) -> int:
     """Wait until one worker has completed two runs in a row, and return its pid early in the following period.
 
-    Workers of 0.3.0 compete for every run, so their runs do not count.
+    Workers of 0.3.0 compete for every run, so beside them this returns the worker of the latest run.
     """
     since = time.time()
 
     def find() -> int | None:
-        pids = [end.pid for end in runs_after(fleet, since) if not fleet.runs_earlier_release(end.pid)][-2:]
-        return pids[0] if len(pids) == 2 and pids[0] == pids[1] else None
+        pids = [end.pid for end in runs_after(fleet, since)[-2:]]
+        return pids[1] if len(pids) == 2 and (pids[0] == pids[1] or fleet.releases) else None
 
     pid: int = fleet.wait(find, "two runs in one worker")
     time.sleep(fleet.period / 4)  # This makes it unlikely, but not impossible, that the worker still holds the lock.
@@ -71,13 +71,15 @@ def _stall(fleet: Fleet, stalled: Callable[[int], object], runs: int, expires: b
 
     def attempt() -> list[Event]:
         pid = preferred(fleet)
-        with fault(fleet, pid) as began, stalled(pid):
+        with fault(fleet, pid), stalled(pid):
+            stalled_at = time.time()
             if expires:
                 fleet.record(EXPIRED, pid)
             with suppress(AssertionError):
                 seconds = (runs + _PERIODS_MAX) * fleet.period
-                until(lambda: len(runs_after(fleet, began)) >= runs, seconds=seconds)
-            return [start for start in runs_after(fleet, began, "start") if start.pid != pid]
+                until(lambda: len(runs_after(fleet, stalled_at)) >= runs, seconds=seconds)
+            ends = {(end.due, end.pid) for end in runs_after(fleet, stalled_at)}
+            return [start for start in runs_after(fleet, stalled_at, "start") if (start.due, start.pid) in ends]
 
     return fleet.wait(attempt, "another worker to step in")
 
@@ -90,6 +92,19 @@ def freeze(fleet: Fleet, runs: int = 1) -> list[Event]:
 def freeze_beyond_session(fleet: Fleet) -> list[Event]:
     """Send SIGSTOP between two runs, and let the worker continue after the default session TTL."""
     return _stall(fleet, _stopped, round(Options().session_ttl / fleet.period) + 2, expires=True)
+
+
+def freeze_all(fleet: Fleet, pids: Collection[int]) -> list[Event]:
+    """Send SIGSTOP to these workers between two runs, whichever worker is preferred."""
+
+    @contextmanager
+    def stopped(_: int) -> Iterator[None]:
+        with ExitStack() as stack:
+            for pid in pids:
+                stack.enter_context(_stopped(pid))
+            yield
+
+    return _stall(fleet, stopped, 1)
 
 
 def block(fleet: Fleet, runs: int = 1) -> list[Event]:

@@ -30,7 +30,10 @@ def test_workers_of_0_3_share_a_schedule_with_this_release(tmp_path_factory: pyt
     older = unpack(RELEASE_0_3, tmp_path_factory.getbasetemp())
     with Fleet("gunicorn", [1, 1, 1], options=STEADY, mode="process", releases={1: older, 2: older}) as fleet:
         fleet.start()
-        assert all(fleet.runs_earlier_release(start.pid) for start in faults.freeze(fleet))
-        faults.preferred(fleet)  # this release runs the job again
+        workers = {event.pid for event in fleet.events("ready")}
+        earlier = set(filter(fleet.runs_earlier_release, workers))
+        assert len(earlier) == 2
+        for frozen in (earlier, workers - earlier):
+            assert not frozen & {start.pid for start in faults.freeze_all(fleet, frozen)}
         fleet.stop()
         journal.check(fleet.events(*journal.KINDS))

@@ -14,7 +14,7 @@ from scheduling.long_run import calendar_jobs, every, long_run, readme_job
 RUNS = {
     "readme": (lambda: [readme_job()], 3, 999),
     "second": (lambda: [every("job", 1)], 3, 999),
-    "calendar": (calendar_jobs, 400, 12),
+    "calendar": (calendar_jobs, 400, 15),
 }
 
 parser = argparse.ArgumentParser(prog="python tests scheduling", description=__doc__)

@@ -157,7 +157,7 @@ class _LongRun:
         site.runs.clear()
         self._checked = site.now
         self.keys = max(self.keys, len(site.keys()))
-        assert self.keys <= self._keys_max, f"{self.keys} keys"
+        assert self.keys <= self._keys_max, f"{self.keys} keys: {site.keys()[:20]}"
 
 
 def memory_of(node, without=()):

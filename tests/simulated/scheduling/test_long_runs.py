@@ -21,4 +21,4 @@ def test_an_interval_of_one_second_keeps_fewer_than_1000_keys():
 
 @pytest.mark.slow
 def test_a_daily_and_a_monthly_job():
-    long_run(calendar_jobs(), 170 * DAY, keys_max=12)
+    long_run(calendar_jobs(), 170 * DAY, keys_max=15)

@@ -49,8 +49,8 @@ def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, v
 def test_invalid_settings_are_rejected(directory, monkeypatch):
     with pytest.raises(coord.ConfigurationError, match="serve='no'"):
         coord.open(data_dir=directory, serve="no")
-    monkeypatch.setenv("COORD_SERVE", "off")
-    with pytest.raises(coord.ConfigurationError, match="COORD_SERVE='off'"):
+    monkeypatch.setenv("COORD_SERVE", "maybe")
+    with pytest.raises(coord.ConfigurationError, match="COORD_SERVE='maybe'"):
         coord.open(data_dir=directory)
 
 

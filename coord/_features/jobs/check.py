@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from coord._client.loop import Loop
 from coord._features.hold import Hold
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
@@ -21,6 +22,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.work import Work, WorkCall
 from coord._platform.frameworks import is_due_for_recycling, recycling_postponed
 from coord._platform.logs import Log
+from coord._platform.threads import Task
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 
 _log = Log("coord.jobs")
@@ -31,6 +33,20 @@ _REFUSED_SECONDS = 10.0
 _DELAY_SECONDS_MIN, _DELAY_SECONDS_MAX = 0.1, 30.0
 #: A process stops running a schedule while this many of its cancelled runs have not returned.
 STUCK_MAX = 3
+
+#: Returns whether to log a problem now.
+ReportFilter = Callable[[object], bool]
+
+
+def start_thread(loop: Loop, name: str, work: Task) -> None:
+    """Run `work` on a new thread. At the process's thread limit, the loop repeats the start until it succeeds."""
+    thread = loop.executor(name)
+
+    def run() -> None:
+        with closing(thread):
+            work()
+
+    thread.run(run)
 
 
 class Step(Enum):

@@ -1,4 +1,4 @@
-"""Announces the schedules that a process serves, and follows the config keys that its timer waits for.
+"""Announces the schedules that a process serves, and follows the keys and locks that its timer waits for.
 
 All code in this module runs on the loop's thread.
 """
@@ -8,12 +8,13 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import count
 from typing import Any
 
 from coord._client.loop import Loop
 from coord._client.proposals import Maker
-from coord._client.view import PrefixCopy
+from coord._client.view import LeaderInfo, PrefixCopy
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value, encode_value
@@ -22,6 +23,8 @@ from coord._consensus.wire.schedule_summary import declared_in
 from coord._consensus.wire.timetable import serving_key, serving_owner
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
+from coord._features.jobs.definition import Schedule
+from coord._features.jobs.records import LOCK
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord.errors import AuthenticationError, CoordError, QuotaExceeded, UnstorableValue
@@ -36,6 +39,12 @@ _DENIED_SECONDS = 600.0
 _PAGE_BYTES = 8192
 #: Bytes that a definition needs besides its text: its encoding, and its position in the list of declined schedules.
 _OVERHEAD_BYTES = 16
+#: Seconds for which workers may declare different timetables without a warning, as in a rolling deployment.
+_DIFFERENCE_SECONDS = 45.0
+#: Locks that are observed at the same time. They count towards the client's limit on watches.
+_OBSERVED_MAX = 128
+#: Seconds by which an observer may lag behind the state that a check has read.
+_LAG_SECONDS = 0.1
 _MASK, _ODD = 2**64 - 1, 0x9E3779B97F4A7C15
 
 
@@ -87,6 +96,50 @@ class Followed:
         if isinstance(error, AuthenticationError):
             _log.warning("%s, because %s may not read %s: %s", self._loss, self._loop.name, self._prefix, error)
         self._changed()
+
+
+class HeldLocks:
+    """Observes jobs' locks until they have no holder, and then calls `ended(name, seconds before the next check)`."""
+
+    def __init__(self, caller: Caller, loop: Loop, ended: Callable[[str, float], None]) -> None:
+        self._caller, self._loop, self._ended = caller, loop, ended
+        #: The functions that close the observations, by job name.
+        self._closers: dict[str, Task] = {}
+        self._refused_until = -math.inf
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._closers
+
+    def observe(self, name: str) -> bool:
+        """Observe the lock of the job `name`. Return False if that is not possible."""
+        if name in self._closers:
+            return True
+        if len(self._closers) >= _OBSERVED_MAX or self._loop.clock() < self._refused_until:
+            return False
+        close: Task | None = None
+        was_held = False
+
+        def end(wait: float) -> None:
+            if close is not None and self._closers.get(name) is close:
+                self.forget(name)
+                self._ended(name, wait)
+
+        def on_change(holder: LeaderInfo | None) -> None:
+            nonlocal was_held
+            if holder is None:
+                self._loop.post(partial(end, 0.0 if was_held else _LAG_SECONDS))
+            was_held = True
+
+        def on_refusal(error: CoordError) -> None:
+            self._refused_until = self._loop.clock() + _DENIED_SECONDS
+            self._loop.post(partial(end, _RETRY_SECONDS))
+
+        close = self._closers[name] = self._caller.view.observe(LOCK + name, on_change, on_refusal)
+        return True
+
+    def forget(self, name: str) -> None:
+        if (close := self._closers.pop(name, None)) is not None:
+            close()
 
 
 def value_of(record: KeyRecord | None) -> object:
@@ -245,15 +298,43 @@ class Roster:
     def forget(self, definition: str) -> None:
         self._ranks.pop(definition, None)
 
-    def differing(self, own: Mapping[str, str]) -> dict[str, set[str]]:
-        """Return the workers that declare another timetable, by job name. `own` has this worker's definitions."""
+    def differing(self, own: Mapping[str, Schedule]) -> dict[str, set[str]]:
+        """Return the workers that declare another timetable, by job name. `own` has this worker's schedules."""
         found: dict[str, set[str]] = {}
-        same = set(own.values())
+        same = {schedule.definition for schedule in own.values()}
         for value, (declared, _) in self._decoded.items():
             for definition in declared - same:
                 if (name := definition.rpartition("/")[0]) in own:
                     found.setdefault(name, set()).update(map(shown, self._owners[value]))
         return found
+
+
+class Differences:
+    """Warns when other workers keep declaring another timetable for one of the schedules that `own` returns."""
+
+    def __init__(self, roster: Roster, own: Callable[[], Mapping[str, Schedule]]) -> None:
+        self._roster, self._own = roster, own
+        #: Since when each job's timetables have differed; infinity once that has been logged.
+        self._since: dict[str, float] = {}
+
+    def update(self, now: float) -> None:
+        self._since = {name: self._since.get(name, now) for name in self._roster.differing(self._own())}
+
+    def report(self, now: float) -> None:
+        if not (names := [name for name, since in self._since.items() if since <= now - _DIFFERENCE_SECONDS]):
+            return
+        self._since |= dict.fromkeys(names, math.inf)
+        differing = self._roster.differing(own := self._own())
+        if names := sorted(name for name in names if name in differing):
+            timetable, workers = own[names[0]].timetable, sorted(differing[names[0]])
+            _log.warning(
+                "Schedule %r has had different timetables in live workers for %g s, so it runs at the due times of all "
+                "of them. This process has when=%r and tz=%r, unlike %s.%s Unless a deployment is in progress, declare "
+                "the same timetable in every worker. To spread the starts, pass jitter=.",
+                *(names[0], _DIFFERENCE_SECONDS, timetable.when, timetable.tz),
+                ", ".join(workers[:3]) + (f" and {len(workers) - 3} more" if len(workers) > 3 else ""),
+                f" The same applies to {len(names) - 1} more of its schedules." if len(names) > 1 else "",
+            )
 
 
 def _read_page(value: object) -> tuple[frozenset[str], frozenset[str]]:

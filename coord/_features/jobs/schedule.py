@@ -1,6 +1,6 @@
 """The `coordinator.schedule(...)` decorator, which runs a `once` job from a built-in timer.
 
-`coord._features.jobs.timer` starts the runs, and `coord._features.jobs.plan` decides when.
+`coord._features.jobs.timer` starts the runs, and `coord._features.jobs.turn` decides when.
 """
 
 from __future__ import annotations

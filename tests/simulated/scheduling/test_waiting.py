@@ -14,7 +14,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.config_map import ConfigMap
 from coord._features.finishing import begin_finishing
-from coord._features.jobs import timer
+from coord._features.jobs import presence
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock
 from scheduling.deployment import HOUR, MINUTE, Deployment
@@ -267,9 +267,10 @@ def test_backups_send_nothing_during_a_long_run(site, requests):
 @pytest.mark.parametrize("limit", ["too many", "refused"])
 def test_without_a_subscription_a_held_lock_is_checked_less_and_less_often(site, requests, monkeypatch, limit):
     if limit == "too many":
-        monkeypatch.setattr(timer, "_OBSERVED_MAX", 0)
+        monkeypatch.setattr(presence, "_OBSERVED_MAX", 0)
     else:
-        monkeypatch.setattr(LocalView, "observe", lambda _, name, changed, ended: ended(coord.QueueFull("limit")))
+        error = coord.QueueFull("limit")
+        monkeypatch.setattr(LocalView, "observe", lambda _, name, changed, ended: ended(error) or (lambda: None))
     site.declare(HOUR, on="a")
     with site.group["b"].lock("once:job"):
         site.skip_to(NOON + HOUR + 20)

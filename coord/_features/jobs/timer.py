@@ -316,7 +316,7 @@ class Timer:
         if (now := self._now) < before:
             self._wake, self._wake_min = dict.fromkeys(self._wake, -math.inf), -math.inf
             for entry in self._entries.values():
-                entry.not_before = -math.inf
+                entry.ready_at, entry.not_before = min(entry.ready_at, now), -math.inf
         if now >= self._wake_min:
             for name in [name for name, at in self._wake.items() if at <= now]:
                 self._plan(self._entries[name], now)

@@ -173,3 +173,17 @@ def test_correcting_a_clock_that_was_behind_runs_nothing_from_before_the_first_d
         site.set_clock("b", 0)
         site.group.run(3)
         assert site.dues() == []
+
+
+def test_a_backup_takes_over_after_the_clocks_were_ahead_for_one_run():
+    with Deployment(NOON + 1) as site:
+        site.declare(20, on="ab")
+        first, second = site.order()
+        for error in HOUR, 0:
+            for worker in first, second:  # the backup finds the run done, so it starts no check
+                site.set_clock(worker, error)
+                site.group.run(3)
+        site.group[first].stop()
+        site.runs.clear()
+        site.run_until(NOON + 65)
+        assert [(run.due - NOON, run.worker) for run in site.runs] == [(20, second), (40, second), (60, second)]

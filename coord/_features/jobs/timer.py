@@ -176,6 +176,7 @@ class Timer:
         now = self._loop.clock()
         if self._stopping or now < self._reported.get(problem, -math.inf) + _REPORT_SECONDS:
             return False
+        self._reported.pop(problem, None)  # `_housekeep` relies on the order
         self._reported[problem] = now
         return True
 
@@ -287,7 +288,7 @@ class Timer:
         for problem, at in self._reported.copy().items():  # the oldest comes first
             if self._loop.clock() < at + _REPORT_SECONDS:
                 break
-            del self._reported[problem]
+            self._reported.pop(problem, None)
 
     def _set_wake(self, name: str, at: float) -> None:
         self._wake[name] = at

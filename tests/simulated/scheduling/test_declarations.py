@@ -197,6 +197,20 @@ def test_changing_schedules_leaks_neither_memory_nor_keys(single):
     assert sizes[1] - sizes[0] < 2000 and len(single.keys("coord/schedule/")) == 4
 
 
+def test_a_lasting_problem_does_not_keep_past_problems_in_memory(single, monkeypatch):
+    monkeypatch.setattr("coord._features.jobs.timer._REPORT_SECONDS", 5)
+    caller = caller_of(single.group["a"])
+    single.declare(2)
+    caller.schedules["job"].can_run = lambda: False
+    single.group.run(3)
+    single.declare(2, name="tenant").pause()
+    single.group.run(3)
+    assert ("tenant", "paused") in caller.schedule_timer._reported
+    single.group["a"].unschedule("tenant")
+    single.group.run(20)
+    assert ("tenant", "paused") not in caller.schedule_timer._reported
+
+
 # -- what the workers announce
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import queue
 import time
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 
 import pytest
@@ -98,3 +99,19 @@ def test_a_time_limit_frees_the_lock(here, other, name):
     with pytest.raises(coord.LockLost):
         here.once(name, key="k", time_limit=0.1)(lambda hold: hold.lost.wait(MAX_WAIT))()
     assert other.once(name, key="k", on_busy="wait")(lambda: None).run().outcome == "resting"
+
+
+def test_a_wrapper_surrounds_each_scheduled_run(here, fork, name):
+    steps = queue.SimpleQueue()
+
+    @here.wrap_work
+    @contextmanager
+    def wrapper(work):
+        steps.put(work)
+        yield
+        steps.put("exited")
+
+    here.schedule(name, 1)(lambda: steps.put("ran"))
+    fork(in_parent=here.stop)
+    assert [steps.get(timeout=MAX_WAIT) for _ in range(3)] == [coord.Work("schedule", name), "ran", "exited"]
+    here.stop()

@@ -124,7 +124,7 @@ def test_paused_jobs(here, prefix):
         assert job.resume(name=text(f"{prefix}job"))
 
 
-@covers(name="Coordinator.schedule")
+@covers(name=of("Coordinator", "schedule unschedule"))
 def test_schedules(here, prefix):
     for text in (Odd, member):
         name = prefix + text.__name__
@@ -133,6 +133,7 @@ def test_schedules(here, prefix):
         path = Timetable("@yearly", "UTC").path(name)
         stored = until(partial(here.config.get, path), "the timetable's key")
         assert stored["tz"] == "UTC"
+        assert here.unschedule(text(name))
     here.stop()
 
 
@@ -255,7 +256,7 @@ def test_fenced_resources(tmp_path):
 #: Objects that coord creates, and methods that only compare their argument.
 EXEMPT = re.compile(
     r"(Conflict|Entry|Event|Health|HeuristicMixed|Hold|JobRun|Reconciler|Leader|LockInfo|Member|Moved|StaleToken"
-    r"|Status|Watch|Keys\.\w+|Permissions\.\w+|Transactions\.resolve)\("
+    r"|Status|Watch|Work|Keys\.\w+|Permissions\.\w+|Transactions\.resolve)\("
 )
 
 

@@ -292,6 +292,11 @@ NOT_AWAITED = {
     "aio.Coordinator.once(name)": lambda node, fn, called: node.once(fn, key="k")(coroutine),
     "aio.Transactions.register(work)": lambda node, fn, called: node.transactions.register("db", connect=list, work=fn),
 }
+#: The function must return a context manager.
+WRAPPERS = {
+    "Coordinator.wrap_work(wrapper)": lambda node: node,
+    "aio.Coordinator.wrap_work(wrapper)": coord.aio.Coordinator,
+}
 #: Only coord calls these.
 INTERNAL = re.compile(r"(aio\.)?(Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
 
@@ -306,7 +311,7 @@ def node(directory, monkeypatch):
 def test_every_parameter_that_takes_a_function_has_a_case():
     found = parameters(coord) | parameters(coord.aio) | parameters(coord.testing)
     takes_function = {label for label, kind in found.items() if "Callable" in kind and not INTERNAL.match(label)}
-    assert takes_function == {label for label in CASES | AWAITED | NOT_AWAITED if "()" not in label}
+    assert takes_function == {label for label in CASES | AWAITED | NOT_AWAITED | WRAPPERS if "()" not in label}
 
 
 async def coroutine(*arguments):
@@ -328,6 +333,13 @@ def test_a_function_whose_body_would_not_run_is_rejected(node, label):
     for fn in (coroutine, generator, async_generator):
         with pytest.raises(TypeError, match=f"{fn.__name__} is a coroutine or generator function"):
             CASES[label](node, fn, called)
+
+
+@pytest.mark.parametrize("label", WRAPPERS)
+def test_a_wrapper_whose_body_would_not_run_is_rejected(node, label):
+    for fn in (coroutine, generator, async_generator):
+        with pytest.raises(TypeError, match="returns a synchronous context manager"):
+            WRAPPERS[label](node).wrap_work(fn)
 
 
 def returning(make):

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import coord
 from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
 from support.waiting import until
 
@@ -47,7 +48,11 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
         until(lambda: reports(logs[0]), "the first report")
         until(lambda: leads(logs[0]), "the first process leads")
         start(logs[1], "-q", "-i")
-        until(lambda: reports(logs[1]), "a report in the second terminal")
+        with coord.open(data_dir=tmp_path / "shared", registry=None) as here:
+            until(lambda: len(here.config.keys("coord/serving/")) == 2, "both processes serve")
+        # Either process may be the schedule's preferred worker.
+        before = len(reports(logs[0]) + reports(logs[1]))
+        until(lambda: len(reports(logs[0]) + reports(logs[1])) > before + 1, "two more reports")
         together = reports(logs[0]) + reports(logs[1])
         assert len(set(together)) == len(together)
         for log in logs:

@@ -20,6 +20,7 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.wire.frame import Identity
 from coord._features.coordinator import set_backend
+from coord._platform import shutdown
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
@@ -208,6 +209,10 @@ class _Backend(ClientBackend):
     def __init__(self, process, addresses):
         super().__init__(process.client, addresses, name=process.name)
         self._process = process
+
+    def begin_run(self, timeout):
+        super().begin_run(timeout)
+        shutdown.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
 
     def _take_name(self, name):
         self._caller.rename(name, f"{name}~00000001")

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
 from coord._member.replica import Replica, member_of
-from coord._member.report import report_of
 from coord.errors import CoordError, Unavailable
 
 if TYPE_CHECKING:
@@ -135,7 +134,7 @@ class MemberHealth(Health):
         return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = loop.call(lambda: report_of(member_of(loop)), _PROBE_SECONDS)
+        report: dict[str, Any] = loop.call(lambda: member_of(loop).report.build(), _PROBE_SECONDS)
         return report
 
 

@@ -66,7 +66,7 @@ def _declined(replica: Replica, hashed_group: int) -> Declined | None:
         return None
     discovery = replica.discovery
     reason = "it is a spare" if discovery.spare else why_not_ready(replica) or "it is catching up"
-    known = (*replica.peers().values(), *discovery.member_addresses())
+    known = (*replica.joining.peers().values(), *discovery.member_addresses())
     addresses = [address for address in dict.fromkeys(known) if 0 < len(address.encode()) <= ADDRESS_BYTES_MAX]
     return Declined(
         hashed_group,

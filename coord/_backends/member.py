@@ -42,11 +42,10 @@ from coord._consensus.storage.volatile import VolatileStorage
 from coord._consensus.wire.frame import Identity, fingerprint, sender_name
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
-from coord._features.calls.local_view import LocalView
+from coord._features.calls.member_view import MemberView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
-from coord._member import queries
 from coord._member.conflict_file import read_conflict, record_conflict
 from coord._member.epoch import initial_epoch
 from coord._member.lease_file import read_leases
@@ -126,7 +125,7 @@ class MemberBackend:
             bind=self.config.bind,
             encrypted=self._keys is not None,
         )
-        self._caller.view, self._caller.loop = LocalView(self._caller, loop), loop
+        self._caller.view, self._caller.loop = MemberView(self._caller, loop), loop
         forks.register(self._caller)
         forks.register(self)
         shutdown.register(self)
@@ -247,7 +246,7 @@ class MemberBackend:
             name=self.name,
             group=self.group,
             cluster_id=identity.cluster_id,
-            role=queries.role(replica),
+            role=replica.status.role(),
             term=core.term,
             leader=core.leader,
             commit_index=core.commit,
@@ -255,7 +254,7 @@ class MemberBackend:
             last_index=core.log.last_index,
             first_index=core.log.first_index,
             state_hash=f"{state_hash:016x}",
-            members=tuple(Member(*row) for row in queries.members(replica)),
+            members=tuple(Member(*row) for row in replica.status.members()),
             quorum_ok=replica.status.quorum_ok(),
             loop_lag=loop.lag,
             started_at=loop.started_at,
@@ -372,7 +371,7 @@ class MemberBackend:
         except BaseException:
             storage.close()
             raise
-        replica.service.reply = loop.transport.reply
+        replica.reply = loop.transport.reply
         replica.peer_monitor.check_paused = loop.transport.check_paused
         if directory is not None:
             replica.own.wait_until(read_leases(directory.path).undelayed)
@@ -393,7 +392,7 @@ class MemberBackend:
             return replica.lease.session if replica.session_open else 0
 
         owners = replica.service.dead_owners
-        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, owners.on_process_death)
+        deaths = ExitWatcher(loop.transport.watch, loop.transport.forget, replica.service.on_process_death)
         loop.at_end.append(deaths.close)
         path = os.path.abspath(directory.path) if directory is not None else None
         owners.watch(deaths, loop.background, path, session)

@@ -22,6 +22,14 @@ class Age:
         self.fresh_at = -math.inf
         #: (log index, time) of answers that the copy has not reached, oldest first.
         self.pending: deque[tuple[int, float]] = deque(maxlen=_PENDING_MAX)
+        #: Whether the disk had any part of the config map at the start.
+        self.recovered_data = False
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the local state started empty and has not caught up with the leader yet. In that case, it may be
+        missing any of the group's data. Any thread may read this."""
+        return self.fresh_at == -math.inf and not self.recovered_data
 
     def confirm(self, time: float) -> None:
         """Record that the copy is up to date as of `time`.

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._client.base import Answers
+from coord._client.lock_requests import LockRequests
 from coord._client.reads import REFUSED, Confirmation
 from coord._consensus.machine.replies import SESSION_ENDED
 from coord._consensus.machine.state_machine import is_plain_put
 from coord._consensus.raft.batch import COMMANDS, Batch
 from coord._consensus.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
 from coord._consensus.security.permissions import ELECTION
+from coord._member.clients.service import Service
 from coord._member.divergence import DivergenceCheck
+from coord._member.freshness import Freshness
+from coord._member.leader_history import LeaderHistory
+from coord._member.registers import Registers
+from coord._member.snapshots import Snapshots
+from coord._member.state import ReplicaState
 from coord.errors import StorageError
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 #: Number of batches applied before watches and waiting callers are notified.
 _BATCHES_PER_PUBLISH = 64
@@ -27,9 +31,22 @@ _ENTRIES_REPLAYED = 20_000
 class Applier:
     """Applies committed entries and snapshots, and completes the writes, reads and watches that wait for them."""
 
-    def __init__(self, replica: Replica, divergence: DivergenceCheck, answers: Answers) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        snapshots: Snapshots,
+        requests: LockRequests,
+        service: Service,
+        freshness: Freshness,
+        registers: Registers,
+        leaders: LeaderHistory,
+        divergence: DivergenceCheck,
+        answers: Answers,
+    ) -> None:
         """Create the applier. It appends callers' results to `answers`, and the replica delivers them at the end of the
         loop iteration."""
+        self._snapshots, self._requests, self._service = snapshots, requests, service
+        self._freshness, self._registers, self._leaders = freshness, registers, leaders
         self._replica = replica
         self._divergence = divergence
         self._answers = answers
@@ -38,16 +55,10 @@ class Applier:
         self._options = replica.options
         self._core = replica.core
         self._machine = replica.machine
-        self._snapshots = replica.snapshots
         self._watches = replica.watches
         self._numbering = replica.numbering
         self._own = replica.own
-        self._requests = replica.requests
         self._reads = replica.reads
-        self._service = replica.service
-        self._freshness = replica.freshness
-        self._registers = replica.registers
-        self._leaders = replica.leaders
         #: `Machine.complex_commands` at the last `publish`.
         self._published = -1
 

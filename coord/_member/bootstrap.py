@@ -12,21 +12,20 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft import bootstrap, election, sender_check
 from coord._consensus.raft.bootstrap import INITIAL_MEMBERS_MAX, BootstrapRecord
 from coord._consensus.raft.membership import MemberRecord, Membership
 from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.version import features
+from coord._member.joining import Joining
+from coord._member.peer_monitor import PeerMonitor
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import StorageError
 from coord.transports.base import UNNAMED_PREFIX
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -47,7 +46,7 @@ class EmptySeed:
     record: BootstrapRecord = field(default_factory=BootstrapRecord)
 
 
-def is_fresh(replica: Replica, received_at: float) -> bool:
+def is_fresh(replica: ReplicaState, received_at: float) -> bool:
     """Return whether a response that arrived at `received_at` is still recent enough to use."""
     return replica.now <= received_at + _FRESH * replica.options.election_timeout[1]
 
@@ -55,7 +54,16 @@ def is_fresh(replica: Replica, received_at: float) -> bool:
 class Bootstrap:
     """Runs this process's side of the protocol in which the seeds agree on the initial members."""
 
-    def __init__(self, replica: Replica, group: str, seeds: Seeds, seed_list: SeedList) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        peer_monitor: PeerMonitor,
+        group: str,
+        seeds: Seeds,
+        seed_list: SeedList,
+    ) -> None:
+        self._joining, self._peer_monitor = joining, peer_monitor
         self._replica, self._group, self._seeds, self._seed_list = replica, group, seeds, seed_list
         self.record = seeds.record
         #: Whether a group of this name is known to exist.
@@ -163,7 +171,7 @@ class Bootstrap:
             election.schedule_first_election(core)
 
     def _objection(self, address: str) -> str:
-        return self._objections.get(address) or self._replica.refusals.denied.get(UNNAMED_PREFIX + address, "no answer")
+        return self._objections.get(address) or self._peer_monitor.denied.get(UNNAMED_PREFIX + address, "no answer")
 
     def _check_chosen(self, sender: Identity, record: BootstrapRecord) -> None:
         if record.initial_members is not None and record.initial_members.group_number == sender.group_number:
@@ -221,7 +229,7 @@ class Bootstrap:
         else:
             record = self.record
         if own.group_number in (0, initial_members.group_number) and self._save(record):
-            replica.keep_group(initial_members.group_number, fingerprint(self._group, initial_members.members))
+            self._joining.keep_group(initial_members.group_number, fingerprint(self._group, initial_members.members))
             self.start_if_chosen()
 
 

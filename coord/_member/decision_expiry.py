@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING
 
 from coord._client.view import Answered
 from coord._consensus.machine import commands
@@ -25,9 +24,7 @@ from coord._consensus.paxos import expiring
 from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import GET, OK, SET, SETTLE, RegisterCall
 from coord._consensus.raft.batch import encode_entry
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: Timers are rounded up to steps of this many seconds, so that decisions share wake-ups and log entries.
 _STEP_SECONDS = 0.1
@@ -40,7 +37,7 @@ _ACTIVE_MAX = 500
 class DecisionExpiry:
     """Runs the expiry timers of decisions. Use it only on the event loop thread."""
 
-    def __init__(self, member: Replica, paxos: Paxos) -> None:
+    def __init__(self, member: ReplicaState, paxos: Paxos) -> None:
         self._member, self._paxos = member, paxos
         #: The step of this member's clock at which to check each key.
         self._timers: Expiry[str] = Expiry()

@@ -13,7 +13,6 @@ See `coord._member.bootstrap` for the bootstrap, `coord._member.admission` for a
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.bootstrap import NO_BALLOT
 from coord._consensus.raft.membership import ANY
@@ -29,16 +28,16 @@ from coord._consensus.wire.peer_messages import (
     SeekResponse,
 )
 from coord._consensus.wire.version import features
-from coord._member import admission
+from coord._member.admission import Admission, is_address
 from coord._member.bootstrap import Bootstrap, is_fresh
+from coord._member.joining import Joining
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.refusals import Refusals
 from coord._member.seed_list import DnsSeedList, SeedList
-from coord._member.seeds import Seeds
 from coord._member.split_brain import FIRST_PROBE, SplitBrainDetector
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.transports.base import UNNAMED_PREFIX
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -57,9 +56,20 @@ class Discovery:
     #: The number of the elastic group that last responded, or 0.
     found_group = 0
 
-    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds | None) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        refusals: Refusals,
+        peer_monitor: PeerMonitor,
+        admission: Admission,
+        group: str,
+        address: str,
+    ) -> None:
+        self._joining, self._refusals, self._peer_monitor = joining, refusals, peer_monitor
+        self._admission = admission
         self._replica, self._group, self._address = replica, group, address
-        self._seeds = seeds = seeds or Seeds()
+        self._seeds = seeds = replica.seeds
         self._has_seeds = bool(seeds.addresses or seeds.dns)
         self.seed_list = DnsSeedList(seeds.dns, replica.options.heartbeat) if seeds.dns else SeedList(seeds.addresses)
         self._bootstrap = self._make_bootstrap()
@@ -73,7 +83,7 @@ class Discovery:
         self._probe_at = replica.now
         self._started_at, self._logged = replica.now, ""
         self.split_brain = SplitBrainDetector(
-            replica, group, address, self.seed_list if self._has_seeds else None, seeds.recover
+            replica, joining, refusals, group, address, self.seed_list if self._has_seeds else None, seeds.recover
         )
 
     @property
@@ -117,10 +127,10 @@ class Discovery:
         core = replica.core
         self._targets = self._choose_targets() if self._is_lost() else {}
         self._probe_at = replica.now + self._interval()
-        dialled = {UNNAMED_PREFIX + address: address for address in self._targets.values() if address != self._address}
-        if dialled != self._probed:
-            self._probed = dialled
-            replica.connect()
+        self._probed = {
+            UNNAMED_PREFIX + address: address for address in self._targets.values() if address != self._address
+        }
+        self._joining.dial("seeds", self._probed)
         for number, address in self._targets.items():
             if address != self._address:
                 self._probe(UNNAMED_PREFIX + address, number)
@@ -180,7 +190,7 @@ class Discovery:
     # -- asking
 
     def _make_bootstrap(self) -> Bootstrap:
-        return Bootstrap(self._replica, self._group, self._seeds, self.seed_list)
+        return Bootstrap(self._replica, self._joining, self._peer_monitor, self._group, self._seeds, self.seed_list)
 
     def _is_lost(self) -> bool:
         """Return whether this member has had no leader for longer than a normal election, and should query the
@@ -213,7 +223,7 @@ class Discovery:
         replica, status = self._replica, message.status
         address = self._targets.get(message.seed, "")
         if address in self.seed_list.addresses:
-            if status == SeedStatus.EMPTY and admission.is_address(message.text):
+            if status == SeedStatus.EMPTY and is_address(message.text):
                 self._bootstrap.record_empty(address, sender, message.text)
             else:
                 self._bootstrap.record_other(address, message.text if status == SeedStatus.UNAVAILABLE else None)
@@ -221,7 +231,7 @@ class Discovery:
             self._on_group_found(sender, message.text)
         elif status == SeedStatus.REFUSES:
             self._on_group_found(sender, "")
-            replica.refusals.on_refusal(sender.name, message.text)
+            self._refusals.on_refusal(sender.name, message.text)
         elif status == SeedStatus.REMOVED and self._may_be_removed(sender):
             replica.core.record_removal(replica.now, message.text)
 
@@ -231,7 +241,7 @@ class Discovery:
 
     def _on_group_found(self, sender: Identity, leader: str) -> None:
         self._bootstrap.group_exists = True
-        if leader not in (*self._seeds.addresses, *self._leaders) and admission.is_address(leader):
+        if leader not in (*self._seeds.addresses, *self._leaders) and is_address(leader):
             self._record_leader(leader)
 
     def _record_leader(self, address: str) -> None:
@@ -248,7 +258,7 @@ class Discovery:
             self.split_brain.answer(sender, seek)
             return
         elif number:
-            status, text = admission.answer(replica, sender, seek)
+            status, text = self._admission.answer(sender, seek)
         else:
             status, text = self._without_group()
         self._reply(sender, SeekResponse(0, seek.seed, status, text))
@@ -265,4 +275,4 @@ class Discovery:
     def _reply(self, to: Identity, message: AnyMessage) -> None:
         replica = self._replica
         frame = encode(replica.identity, to.name, message, recipient_incarnation=to.incarnation, version=_VERSION)
-        replica.reply(replica.refusals.route, frame)
+        replica.reply(replica.route, frame)

@@ -7,22 +7,19 @@ from the majority's (pitfall 52).
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.messages import SnapshotMeta
 from coord._consensus.raft.quorum import majority
+from coord._member.state import ReplicaState
 from coord.errors import StorageError
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 
 class DivergenceCheck:
     """Compares this member's state hash with the hashes that the other members report."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState) -> None:
         self._replica = replica
         self._compared = 0
 

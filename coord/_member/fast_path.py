@@ -10,10 +10,11 @@ That is soon enough for retries and housekeeping. `FastPath.deadline` checks the
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.clients.service import Service
+from coord._member.freshness import Freshness
+from coord._member.snapshots import Snapshots
+from coord._member.state import ReplicaState
 
 #: Heartbeats after a full iteration during which iterations may be fast. Less than one, so that a follower's next
 #: heartbeat gets a full iteration, and the work that is due around then needs no wake-up of its own.
@@ -25,7 +26,8 @@ _FULL_HEARTBEATS = 1.5
 class FastPath:
     """Caches the deadline from the last full loop iteration, and tracks whether that deadline is still valid."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState, freshness: Freshness, service: Service, snapshots: Snapshots) -> None:
+        self._freshness, self._service, self._snapshots = freshness, service, snapshots
         self._replica = replica
         #: Iterations before this time may be fast.
         self.until = -math.inf
@@ -59,6 +61,6 @@ class FastPath:
                 self._eventful = replica.machine.complex_commands
                 self._due = due = min(due, tasks.deadline())
             due = min(due, replica.core.deadline())  # commit notices and deferred appends
-            if replica.now - replica.freshness.fresh_at > replica.options.heartbeat:
-                replica.freshness.record_quorum()
-        return min(due, replica.service.due(), replica.snapshots.due())
+            if replica.now - self._freshness.fresh_at > replica.options.heartbeat:
+                self._freshness.record_quorum()
+        return min(due, self._service.due(), self._snapshots.due())

@@ -10,16 +10,14 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._client.age import Age
 from coord._client.reads import Confirmation
 from coord._consensus.raft.roles import FOLLOWER
 from coord._consensus.wire.peer_messages import IndexedKeepaliveResponse, Keepalive, KeepaliveResponse
 from coord._consensus.wire.version import active
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: Heartbeats between round trips. The response takes one more, so by default a follower's staleness stays below 1 s.
 _HEARTBEATS = 5
@@ -30,22 +28,15 @@ _SENT_MAX = 32
 class Freshness(Age):
     """Tracks the staleness of a member's local state, and confirms the state through round trips to the leader."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState) -> None:
         super().__init__()
         self._replica = replica
         self.started_at = replica.now
-        #: Whether the disk had any part of the config map at the start.
         self.recovered_data = replica.machine.store.revision > 0
         #: When each unanswered renewal was sent, by session and number.
         self._sent: dict[tuple[int, int], float] = {}
         self._refreshed_at = -math.inf
         self._is_reading = False
-
-    @property
-    def is_blank(self) -> bool:
-        """Whether the local state started empty and has not caught up with the leader yet. In that case, it may be
-        missing any of the group's data. Any thread may read this."""
-        return self.fresh_at == -math.inf and not self.recovered_data
 
     # -- on a leader
 

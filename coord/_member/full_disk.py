@@ -7,14 +7,11 @@ once space is available.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from coord._consensus.storage.wal import is_full
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import StorageError
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.wal")
 
@@ -27,7 +24,7 @@ class FullDisk:
     If a full disk prevented saving the member's identity, this class also retries that write.
     """
 
-    def __init__(self, replica: Replica, keep_group_number: Callable[[int, int], None]) -> None:
+    def __init__(self, replica: ReplicaState, keep_group_number: Callable[[int, int], None]) -> None:
         self._replica = replica
         self._keep_group_number = keep_group_number
         self._is_full = False

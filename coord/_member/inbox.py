@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._consensus.raft.core import CORE_MESSAGES
 from coord._consensus.raft.messages import (
@@ -40,11 +40,18 @@ from coord._consensus.wire.peer_messages import (
     Referral,
     SeedMessage,
 )
+from coord._member.clients.service import Service
+from coord._member.discovery import Discovery
+from coord._member.elastic.manager import ElasticManager
+from coord._member.freshness import Freshness
+from coord._member.joining import Joining
+from coord._member.membership_requests import MembershipRequests
+from coord._member.referrals import Referrals
+from coord._member.refusals import Refusals
+from coord._member.registers import Registers
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.transports.base import Arrival
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.net")
 
@@ -55,16 +62,26 @@ _FREQUENT = {Append, AppendResponse, Heartbeat, HeartbeatResponse, LeaderPersist
 class Inbox:
     """Dispatches the frames that arrive from other members and from clients."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        service: Service,
+        joining: Joining,
+        refusals: Refusals,
+        referrals: Referrals,
+        discovery: Discovery,
+        freshness: Freshness,
+        membership_requests: MembershipRequests,
+        registers: Registers,
+        elastic: ElasticManager | None,
+    ) -> None:
+        self._service, self._joining, self._refusals = service, joining, refusals
+        self._referrals, self._discovery, self._freshness = referrals, discovery, freshness
+        self._membership_requests, self._registers, self._elastic = membership_requests, registers, elastic
         self._replica = replica
         #: Called with each frame that `decode` rejects.
-        self.rejected_frame_hooks = [replica.discovery.on_rejected_frame]
-        #: Readers for the headers that have passed all checks, by `header_key`.
-        self._known: dict[bytes, CachedDecoder] = {}
-
-    def forget_headers(self) -> None:
-        """Clear the cache of validated headers. Call this when this member's identity or the membership changes."""
-        self._known.clear()
+        self.rejected_frame_hooks = [self._discovery.on_rejected_frame]
+        self._known = replica.known_headers
 
     def receive(self, frames: Sequence[Arrival]) -> bool:
         """Handle the received frames, and return whether they were all routine.
@@ -76,7 +93,7 @@ class Inbox:
             reader = self._known.get(header_key(frame))
             if reader is not None and (message := reader.read(frame)) is not None:
                 self._step_known(reader.sender, message)
-            elif not self._replica.service.receive(route, frame):
+            elif not self._service.receive(route, frame):
                 self._receive(route, frame)
                 routine = False
         return routine
@@ -84,15 +101,15 @@ class Inbox:
     def _receive(self, route: bytes, frame: bytes) -> None:
         replica = self._replica
         replica.counters.frames_received += 1
-        replica.refusals.route = route
+        replica.route = route
         try:
             sender, message = decode(frame, replica.identity)
         except BadFrame as error:
             # A leader sends to a new member before it introduces the group. In an elastic group that is routine.
-            is_joining = error.reason == "cluster" and replica.elastic and not replica.identity.group_number
+            is_joining = error.reason == "cluster" and self._elastic and not replica.identity.group_number
             if not is_joining and replica.counters.dropped(error.reason):
                 _log.warning("%s: dropped a frame: %s (logged only once per reason)", replica.identity.name, error)
-            replica.refusals.answer(error.unknown_peer)
+            self._refusals.answer(error.unknown_peer)
             for on_rejected_frame in self.rejected_frame_hooks:
                 on_rejected_frame(frame)
             return
@@ -101,7 +118,7 @@ class Inbox:
         self._step(sender, message)
         if type(message) in _FREQUENT and self._is_settled(sender):
             if len(self._known) >= HEADERS_KEPT:
-                self.forget_headers()
+                self._known.clear()
             self._known[header_key(frame)] = CachedDecoder(frame, replica.identity)
 
     def _is_settled(self, sender: Identity) -> bool:
@@ -116,53 +133,53 @@ class Inbox:
     def _step_known(self, sender: Identity, message: Any) -> None:
         replica = self._replica
         replica.counters.frames_received += 1
-        replica.status.last_contact[sender.name] = replica.now
+        replica.last_contact[sender.name] = replica.now
         replica.core.step(replica.now, sender.name, sender.incarnation, message)
 
     def _step(self, sender: Identity, message: AnyMessage) -> None:
         replica = self._replica
         membership = replica.core.membership
         if type(message) is Unknown and not same_cluster(sender, replica.identity):
-            replica.refusals.on_foreign_refusal(sender, message.reason)
+            self._refusals.on_foreign_refusal(sender, message.reason)
         elif sender.max_version < membership.protocol:
             reason = protocol.objection(membership.protocol, sender.max_version)
-            replica.refusals.record_unknown_peer(sender)
+            replica.record_unknown_peer(sender)
             replica.send(sender.name, Unknown(replica.core.term, reason))
         elif type(message) in CORE_MESSAGES:
             if membership.has(sender.name, sender.incarnation):
-                replica.status.last_contact[sender.name] = replica.now
+                replica.last_contact[sender.name] = replica.now
                 if replica.core.max_versions.get(sender.name) != sender.max_version:
                     replica.core.record_version(sender.name, sender.max_version)
-                    self.forget_headers()
+                    self._known.clear()
             else:
-                replica.refusals.record_unknown_peer(sender)
-            replica.joining.step(sender, message)  # type: ignore[arg-type]
+                replica.record_unknown_peer(sender)
+            self._joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
             if message.term == replica.core.term and replica.leader_tasks is not None:
                 replica.leader_tasks.record_follower([message.session], sender.name)
                 replica.leader_tasks.renew(
-                    message.session, partial(replica.freshness.answer_renewal, sender.name, message)
+                    message.session, partial(self._freshness.answer_renewal, sender.name, message)
                 )
         elif isinstance(message, KeepaliveResponse):
-            replica.freshness.renewal_answered(message)
+            self._freshness.renewal_answered(message)
             if replica.own.is_pending(message.session, message.number):
                 replica.core.record_cluster_time(sender.name, message.term, message.time)
             replica.own.answered(message.session, message.number, message.alive)
         elif isinstance(message, Introduction):
-            replica.joining.introduced(sender, message)
-            replica.referrals.answer(sender, message)
+            self._joining.introduced(sender, message)
+            self._referrals.answer(sender, message)
         elif isinstance(message, Referral):
-            replica.referrals.on_referral(sender, message)
+            self._referrals.on_referral(sender, message)
         elif isinstance(message, SeedMessage):
-            replica.discovery.step(sender, message)
+            self._discovery.step(sender, message)
         elif isinstance(message, ChangeRequest):
-            replica.membership_requests.answer(sender, message)
+            self._membership_requests.answer(sender, message)
         elif isinstance(message, ChangeResponse):
-            replica.membership_requests.on_response(message)
+            self._membership_requests.on_response(message)
         elif isinstance(message, Leave | RecoveryMessage):
-            if replica.elastic is not None:
-                replica.elastic.step(sender, message)
+            if self._elastic is not None:
+                self._elastic.step(sender, message)
         elif isinstance(message, PaxosMessages):
-            replica.registers.step(sender, message)
+            self._registers.step(sender, message)
         else:
-            replica.service.step(sender, message)
+            self._service.step(sender, message)

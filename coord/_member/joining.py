@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.initial_state import InitialState
@@ -25,12 +25,12 @@ from coord._consensus.storage.base import Recovered
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_messages import Introduction
 from coord._consensus.wire.version import features
-from coord._member.membership_requests import MembershipRequest
+from coord._member.full_disk import FullDisk
+from coord._member.membership_requests import MembershipRequest, MembershipRequests
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import StorageError
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -75,7 +75,17 @@ def start_of(
 
 
 class Joining:
-    def __init__(self, replica: Replica, group: str, addresses: Mapping[str, str], volatile: bool) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        membership_requests: MembershipRequests,
+        peer_monitor: PeerMonitor,
+        full_disk: FullDisk,
+        group: str,
+        addresses: Mapping[str, str],
+        volatile: bool,
+    ) -> None:
+        self._membership_requests, self._peer_monitor, self._full_disk = membership_requests, peer_monitor, full_disk
         self._replica = replica
         self._volatile = volatile
         self._group = group_hash(group)
@@ -91,6 +101,30 @@ class Joining:
         #: When each non-member was first included in `peers`, and the earliest of these times.
         self._left_at: dict[str, float] = {}
         self.former_since = math.inf
+        #: The addresses that other components need in addition to `peers`, by purpose and transport peer name.
+        self._dialled: dict[str, dict[str, str]] = {"seeds": {}, "outsiders": {}, "referrals": {}, "survivors": {}}
+
+    def connect(self) -> None:
+        """Update the transport's connections. Call this when the membership or an address has changed."""
+        self._replica.known_headers.clear()
+        addresses = self.peers()
+        for dialled in self._dialled.values():
+            addresses |= dialled
+        self._peer_monitor.set_peers(addresses)
+
+    def dial(self, purpose: str, addresses: dict[str, str]) -> None:
+        """Replace the extra connections for `purpose`. `addresses` is keyed by transport peer name."""
+        before, self._dialled[purpose] = self._dialled[purpose], addresses
+        if addresses != before:
+            self.connect()
+
+    def keep_group(self, number: int, fingerprint: int) -> None:
+        """Record durably that this member belongs to the given group."""
+        replica = self._replica
+        if number and (number, fingerprint) != (replica.identity.group_number, replica.identity.fingerprint):
+            replica.identity = replica.identity._replace(group_number=number, fingerprint=fingerprint)
+            replica.known_headers.clear()
+            self._full_disk.write_identity()
 
     def listed(self) -> dict[str, str]:
         """Return the member names from the `peers` setting, keyed by address."""
@@ -119,7 +153,7 @@ class Joining:
             if name != core.leader and (core.leader is not None or name not in core.provisional_senders):
                 self._former.pop(name, None)
                 self._introduced.pop(name, None)
-        self._replica.connect()
+        self.connect()
 
     def address_of(self, name: str, record: MemberRecord) -> str:
         """Return the address of the member whose log record is `record`. Any thread may call this."""
@@ -150,11 +184,13 @@ class Joining:
                 if message.volatile:
                     self._replace_restarted(sender, message)
                 elif not replica.core.membership.has(sender.name, sender.incarnation):
-                    replica.refusals.refuse(sender)
+                    reason = sender_check.rejection_reason(replica.core, sender.name, sender.incarnation)
+                    replica.record_unknown_peer(sender)
+                    replica.send(sender.name, Unknown(replica.core.term, reason))
                 return
             # Do this even if the address is unchanged, because the sender may only just have been accepted.
             _store_bounded(self._introduced, sender.name, (sender.incarnation, message.address))
-            replica.connect()
+            self.connect()
 
     def step(self, sender: Identity, message: Message) -> None:
         """Pass the message to the Raft core.
@@ -168,7 +204,7 @@ class Joining:
         if type(message) is Unknown and sender.group_number:
             self.cancel_bootstrap()
         if replica.core.provisional_senders.get(name) != before:
-            replica.connect()
+            self.connect()
 
     def when_due(self) -> None:
         """Periodically introduce this member to its peers while it has no leader, because the leader may not know its
@@ -207,9 +243,9 @@ class Joining:
         timeout = replica.options.election_timeout[0]
         progress = core.progress_of(name)
         silent = progress is not None and replica.now - progress.contact > timeout
-        if silent and not len(replica.membership_requests):
+        if silent and not len(self._membership_requests):
             _log.info("%s: %s has restarted without a data directory and will be replaced", core.name, name)
-            replica.membership_requests.begin(
+            self._membership_requests.begin(
                 MembershipRequest(REPLACE, name, message.address, False, False, lambda error: None)
             )
 
@@ -235,7 +271,7 @@ class Joining:
             return
         _log.info("%s: added to the group by %s", replica.identity.name, sender.name)
         sender_check.join(core, replica.now, membership_of(others(self._configured, core.name)))
-        replica.keep_group(sender.group_number, sender.fingerprint)
+        self.keep_group(sender.group_number, sender.fingerprint)
 
 
 def _store_bounded(table: dict[str, T], name: str, entry: T) -> None:

@@ -5,15 +5,13 @@ A new leader's first entry contains its name and the reason for the election.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import NOOP, Batch
 from coord._consensus.raft.membership import is_name
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -33,7 +31,7 @@ class LeaderTerm(NamedTuple):
 
 
 class LeaderHistory:
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState) -> None:
         self._replica = replica
         #: Oldest first. The tuple is replaced and never mutated, so any thread may read it.
         self.known: tuple[LeaderTerm, ...] = ()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.membership import (
     ADD,
@@ -24,14 +23,12 @@ from coord._consensus.raft.membership import (
 )
 from coord._consensus.raft.membership_changes import Verdict, changed_by, objection, too_new
 from coord._consensus.raft.roles import LEADER
+from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import ChangeRequest, ChangeResponse
 from coord._member.roster_changes import RosterChanges
+from coord._member.state import ReplicaState
 from coord.errors import ConfigurationError, CoordError, MembershipError, OutcomeUnknown
 from coord.transports.address import parse_peer
-
-if TYPE_CHECKING:
-    from coord._consensus.wire.frame import Identity
-    from coord._member.replica import Replica
 
 #: Flags for a membership change in a client's query.
 LEARNER, FORCE = 1, 2
@@ -114,8 +111,8 @@ class MembershipRequest:
 class MembershipRequests:
     """The pending membership requests of one member."""
 
-    def __init__(self, replica: Replica, roster: RosterChanges) -> None:
-        self._replica, self._roster = replica, roster
+    def __init__(self, replica: ReplicaState, roster: RosterChanges) -> None:
+        self._replica, self.roster = replica, roster
         self._pending: list[MembershipRequest] = []
         #: Each process starts at a random number, so that late requests from its predecessor are not mistaken for its
         #: own.
@@ -250,7 +247,7 @@ class MembershipRequests:
 
     def attempt(self, change: MemberChange) -> Verdict:
         """Start the change on the leader, or return the reason for rejecting it."""
-        reason = self._roster.objection(change)
+        reason = self.roster.objection(change)
         return (
             Verdict(0, reason, again=True) if reason else self._replica.core.change_members(self._replica.now, change)
         )

@@ -18,13 +18,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.roles import FOLLOWER
+from coord._member.state import ReplicaState
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 #: The silence that triggers a check, and the check's timeout. Both are fractions of the minimum election timeout, which
 #: reflects the pauses that members are expected to have. A single late heartbeat does not trigger a check.
@@ -34,8 +31,8 @@ CHECK_TIMEOUT_MIN = 0.1
 
 
 class PeerMonitor:
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(self, replica: ReplicaState, set_peers: Callable[[Mapping[str, str]], None]) -> None:
+        self._replica, self._set_peers = replica, set_peers
         options = replica.options
         self._silence = max(SILENT_HEARTBEATS * options.heartbeat, SILENCE * options.election_timeout[0])
         self._check_timeout = max(CHECK_TIMEOUT_MIN, CHECK_TIMEOUT * options.election_timeout[0])
@@ -46,15 +43,18 @@ class PeerMonitor:
         #: The peers to which the transport has a connection. Followers exchange no messages, so this is all that they
         #: know about each other.
         self.connected: set[str] = set()
+        #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
+        self.denied: dict[str, str] = {}
         self._addresses: Mapping[str, str] = {}
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Record the new peer addresses, and mark removed or moved peers as disconnected.
+        """Pass the new peer addresses to the transport, and mark removed or moved peers as disconnected.
 
         `Transport.set_peers` closes these connections without reporting an event.
         """
         self.connected = {peer for peer in self.connected if addresses.get(peer) == self._addresses.get(peer)}
         self._addresses = addresses
+        self._set_peers(addresses)
 
     def take(self, events: Iterable[PeerEvent]) -> None:
         """Handle the transport's events. Call this after all messages of the loop iteration have been handled."""
@@ -67,7 +67,7 @@ class PeerMonitor:
             elif event.kind == GONE:
                 core.peer_gone(self._replica.now, event.peer)
             elif event.kind in (DENIED, INTERRUPTED):
-                self._replica.refusals.denied[event.peer] = event.why
+                self.denied[event.peer] = event.why
             elif event.kind == PAUSED and event.peer == core.leader and core.leader_contact <= self._checked_at:
                 core.peer_gone(self._replica.now, event.peer, event.why)
 

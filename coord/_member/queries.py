@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from coord._client.view import LeaderRow, LockFacts
 from coord._consensus.machine import transaction_rows
@@ -16,14 +16,10 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import INTENT
-from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire import shard_layout
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.timetable import SERVING
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 
 class QueriedState(Protocol):
@@ -33,19 +29,6 @@ class QueriedState(Protocol):
     def machine(self) -> Machine: ...
 
     def group_time(self) -> int: ...
-
-
-class MemberRow(NamedTuple):
-    """The fields of `coord.Member`, in the same order."""
-
-    name: str
-    address: str
-    voter: bool
-    alive: bool
-    match_index: int
-    lag: int
-    last_contact: float
-    incarnation: int
 
 
 class SessionRow(NamedTuple):
@@ -66,42 +49,7 @@ class SessionRow(NamedTuple):
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The group.
-
-
-def role(replica: Replica) -> str:
-    """Return this member's role, as reported in `Status.role`. Any thread may call this."""
-    core = replica.core
-    if core.name not in core.membership.electorate():
-        return "learner"
-    return CANDIDATE if core.role == PRE_CANDIDATE else core.role
-
-
-def members(replica: Replica) -> list[MemberRow]:
-    """Return a row for each member. Only the leader knows match indexes and lags. Any thread may call this."""
-    core = replica.core
-    leads, last_index = core.role == LEADER, core.log.last_index
-    rows = []
-    for name, record in core.membership.members.items():
-        if name == core.name:
-            match, silence = core.log.persisted if leads else 0, 0.0
-        else:
-            progress = core.progress_of(name)
-            match, silence = progress.match if progress is not None else 0, replica.status.silence(name)
-        rows.append(
-            MemberRow(
-                name=name,
-                address=replica.joining.address_of(name, record),
-                voter=record.voter,
-                alive=silence <= replica.options.election_timeout[1],
-                match_index=match,
-                # On another thread, `match` may have been read after the log grew.
-                lag=max(0, last_index - match) if leads else 0,
-                last_contact=silence,
-                incarnation=record.incarnation,
-            )
-        )
-    return rows
+# Sessions.
 
 
 def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow]:
@@ -144,7 +92,7 @@ def lock(replica: QueriedState, name: str) -> LockFacts:
     )
 
 
-def election_leader(replica: Replica, name: str) -> LeaderRow | None:
+def election_leader(replica: QueriedState, name: str) -> LeaderRow | None:
     """Return the leader of the election whose lock is `name`, or None if it has no leader."""
     holders = replica.machine.locks.holders(name)
     if not holders:
@@ -153,7 +101,7 @@ def election_leader(replica: Replica, name: str) -> LeaderRow | None:
     return hold.owner, hold.token, hold.value, max(0, replica.group_time() - hold.granted_at)
 
 
-def is_held(replica: Replica, name: object, session: int, request: int, token: object, shared: object) -> bool:
+def is_held(replica: QueriedState, name: object, session: int, request: int, token: object, shared: object) -> bool:
     """Return whether the given request holds the lock `name`.
 
     The grant must also match `token` and `shared`. Any thread may call this.
@@ -167,23 +115,23 @@ def is_held(replica: Replica, name: object, session: int, request: int, token: o
 # Two-phase commit.
 
 
-def transaction_stem(replica: Replica, session: int) -> tuple[str | None, int]:
+def transaction_stem(replica: QueriedState, session: int, group_number: int) -> tuple[str | None, int]:
     """Return the session's transaction ID prefix and the cluster protocol version. The prefix is None if the session
     is not open. Any thread may call this."""
     machine = replica.machine
-    return transaction_rows.stem_of(machine, session, replica.identity.group_number), machine.protocol
+    return transaction_rows.stem_of(machine, session, group_number), machine.protocol
 
 
-def transaction(replica: Replica, id: str) -> transaction_rows.Row:
+def transaction(replica: QueriedState, id: str) -> transaction_rows.Row:
     """Return the state of the transaction `id`."""
     return transaction_rows.row_of(replica.machine, id, replica.group_time())
 
 
-def unfinished_transactions(replica: Replica, after: str) -> tuple[transaction_rows.Row, ...]:
+def unfinished_transactions(replica: QueriedState, after: str) -> tuple[transaction_rows.Row, ...]:
     """Return a page of the unfinished transactions whose ids are above `after`."""
     return transaction_rows.unfinished(replica.machine, after, replica.group_time())
 
 
-def is_decided(replica: Replica, id: str) -> bool:
+def is_decided(replica: QueriedState, id: str) -> bool:
     """Return whether the transaction `id` has been decided, meaning that it is no longer in the intent state."""
     return decision_of(replica.machine, id).state != INTENT

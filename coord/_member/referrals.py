@@ -10,26 +10,23 @@ A referral may be out of date, so it is used only for introductions, and never r
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity, same_cluster
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import Introduction, MemberAddress, Referral
 from coord._consensus.wire.version import active
 from coord._member.admission import is_address
+from coord._member.joining import Joining
+from coord._member.state import ReplicaState
 from coord.transports.base import UNNAMED_PREFIX
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 
 class Referrals:
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState, joining: Joining) -> None:
+        self._joining = joining
         self._replica = replica
         #: The latest address by (referring member, member at that address).
         self._addresses: dict[tuple[str, str], str] = {}
-        #: The referred addresses to connect to, keyed by transport peer name.
-        self.dialled: dict[str, str] = {}
         self._introduce_at = -math.inf
 
     def answer(self, sender: Identity, message: Introduction) -> None:
@@ -38,10 +35,10 @@ class Referrals:
         _, committed = replica.core.history.at(replica.core.commit)
         if not self._has_moved(sender, message.address) or not active("referrals", committed.protocol):
             return
-        for name, address in replica.peers().items():
+        for name, address in self._joining.peers().items():
             if name != sender.name and name in replica.core.membership.members:
                 referral = Referral(0, MemberAddress(name, address))
-                replica.reply(replica.refusals.route, self._encode(sender.name, referral))
+                replica.reply(replica.route, self._encode(sender.name, referral))
 
     def on_referral(self, sender: Identity, message: Referral) -> None:
         name, address = message.member
@@ -61,7 +58,7 @@ class Referrals:
         self._introduce_at = replica.now + replica.options.election_timeout[0] / 2
         if self._addresses:
             self._connect()
-        introduction = replica.joining.introduction()
+        introduction = self._joining.introduction()
         if not self._has_moved(replica.identity, introduction.address):
             return
         if replica.core.leader is not None:  # otherwise `Joining` sends these
@@ -74,16 +71,13 @@ class Referrals:
     def _connect(self) -> None:
         """Drop the referrals that are no longer needed, and connect to the others."""
         replica = self._replica
-        members, known = replica.core.membership.members, replica.peers()
+        members, known = replica.core.membership.members, self._joining.peers()
         self._addresses = {
             (by, name): address
             for (by, name), address in self._addresses.items()
             if by in members and name in members and address != known.get(name)
         }
-        dialled = {UNNAMED_PREFIX + address: address for address in self._addresses.values()}
-        if dialled != self.dialled:
-            self.dialled = dialled
-            replica.connect()
+        self._joining.dial("referrals", {UNNAMED_PREFIX + address: address for address in self._addresses.values()})
 
     def _is_member(self, identity: Identity) -> bool:
         replica = self._replica

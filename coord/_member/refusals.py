@@ -7,41 +7,29 @@ group of that name. It never responds, and discards the reason once it is in con
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._consensus.raft import sender_check
-from coord._consensus.raft.membership import ANY
 from coord._consensus.raft.messages import Unknown
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
+from coord._member.joining import Joining
+from coord._member.state import UNKNOWN_PEERS_MAX, ReplicaState
 from coord._platform.logs import Log
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
-#: Maximum number of unknown peers in each table.
-_UNKNOWN_PEERS_MAX = 64
-
 
 class Refusals:
-    def __init__(self, replica: Replica, group: str) -> None:
+    def __init__(self, replica: ReplicaState, joining: Joining, group: str) -> None:
+        self._joining = joining
         self._replica = replica
         self._group = group
-        #: The connection of the frame that is being handled.
-        self.route = b""
         #: Why this member is rejected and cannot participate, or "" if it is not rejected.
         self.reason = ""
         #: Reasons from members of other groups that this member mistook for its own peers, by name.
         self.from_other_groups: dict[str, str] = {}
-        #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
-        self.denied: dict[str, str] = {}
         #: The last reason from each member, so that a repeated reason is logged only once.
         self._logged: dict[str, str] = {}
-        #: The incarnation and connection of the last unrecognized sender of each name.
-        self._unknown_peers: dict[str, tuple[int, bytes]] = {}
         #: Incarnations of the peers from other groups that were sent a response since `_answered_since`.
         self._answered: set[int] = set()
         self._answered_since = float("-inf")
@@ -50,39 +38,6 @@ class Refusals:
 
     # ----------------------------------------------------------------------------------------------------------------
     # Rejections that this member sends.
-
-    def record_unknown_peer(self, sender: Identity) -> None:
-        """Record the sender of the current frame as an unknown peer.
-
-        It is not recognized under the name that it uses.
-        """
-        if len(self._unknown_peers) >= _UNKNOWN_PEERS_MAX:
-            self._unknown_peers.clear()
-        self._unknown_peers[sender.name] = sender.incarnation, self.route
-
-    def refuse(self, sender: Identity) -> None:
-        """Reject the sender of the current frame, which is using another member's name, and send it the reason."""
-        core = self._replica.core
-        self.record_unknown_peer(sender)
-        self._replica.send(
-            sender.name, Unknown(core.term, sender_check.rejection_reason(core, sender.name, sender.incarnation))
-        )
-
-    def recipient_of(self, name: str) -> int:
-        """Return the incarnation to which a rejection for `name` should be addressed.
-
-        This is normally the incarnation of the last rejected sender. It is ANY if the committed membership may still
-        include that sender, because a directly addressed member may stop itself, and an uncommitted entry may be rolled
-        back."""
-        incarnation, _ = self._unknown_peers.get(name, (ANY, b""))
-        core = self._replica.core
-        return ANY if core.history.at(core.commit)[1].has(name, incarnation) else incarnation
-
-    def send(self, name: str, frame: bytes) -> bool:
-        """Send a frame to the last rejected sender named `name`. If that connection is closed, send the frame to the
-        address registered for the name."""
-        replica, unknown_peer = self._replica, self._unknown_peers.get(name)
-        return (unknown_peer is not None and replica.reply(unknown_peer[1], frame)) or replica.send_frame(name, frame)
 
     def answer(self, unknown_peer: Identity | None) -> None:
         """Send a rejection to an unknown peer. The peer wrongly assumes that this member belongs to its group.
@@ -99,7 +54,7 @@ class Refusals:
         if replica.now >= self._answered_since + replica.options.heartbeat:
             self._answered_since = replica.now
             self._answered.clear()
-        if not identity.group_number or incarnation in self._answered or len(self._answered) >= _UNKNOWN_PEERS_MAX:
+        if not identity.group_number or incarnation in self._answered or len(self._answered) >= UNKNOWN_PEERS_MAX:
             return
         self._answered.add(incarnation)
         awaited = core.membership.has(name, incarnation)
@@ -113,7 +68,7 @@ class Refusals:
         if name not in core.membership.members:
             why += "; to join this group, run `coord member add`"
         why = f"group {self._group!r}: {why}. If this is the wrong group, correct the peers setting"
-        replica.reply(self.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
+        replica.reply(replica.route, encode(identity, name, Unknown(core.term, why), recipient_incarnation=incarnation))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Rejections that this member receives.
@@ -129,14 +84,14 @@ class Refusals:
         """Record that a member of another group has rejected this member. One such rejection may be caused by a
         mistyped or reassigned address. Rejections become conclusive once too few peers remain to elect a leader."""
         replica = self._replica
-        if replica.core.leader is not None or len(self.from_other_groups) >= _UNKNOWN_PEERS_MAX:
+        if replica.core.leader is not None or len(self.from_other_groups) >= UNKNOWN_PEERS_MAX:
             return
         if sender.name not in self.from_other_groups:
             self._log(sender.name, reason)
         self.from_other_groups[sender.name] = reason
         may_be_added = sender.fingerprint == group_hash(self._group) and not replica.identity.group_number
         if may_be_added:
-            replica.joining.cancel_bootstrap()
+            self._joining.cancel_bootstrap()
         too_few = any(len(v) - len(self.from_other_groups) < majority(len(v)) for v in replica.core.quorums)
         if too_few and not may_be_added:
             self.reason = f"refused by {reason}"
@@ -166,7 +121,6 @@ class Refusals:
         self._had_leader, self._yields = True, False
         self.reason = ""
         self.from_other_groups.clear()
-        self.denied.clear()
 
     def _log(self, by: str, reason: str) -> None:
         if self._logged.get(by) != reason:

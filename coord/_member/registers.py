@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.paxos.commit_protocol import Resources
@@ -24,14 +23,12 @@ from coord._consensus.wire.peer_messages import PaxosMessages
 from coord._consensus.wire.version import active
 from coord._member.decision_expiry import DecisionExpiry
 from coord._member.roster_changes import RosterChanges
-from coord._member.snapshots import Background
+from coord._member.snapshots import Background, Snapshots
+from coord._member.state import ReplicaState
 from coord._platform.gil import yield_gil
 from coord._platform.logs import Log
 from coord.errors import StorageError
 from coord.transports.base import Arrival
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.registers")
 
@@ -43,7 +40,10 @@ _KIND_BYTE = bytes([_KIND])
 class Registers:
     """A member's Paxos registers. Use this class only on the event loop thread."""
 
-    def __init__(self, member: Replica, recovered: Recovered, background: Background, volatile: bool) -> None:
+    def __init__(
+        self, member: ReplicaState, snapshots: Snapshots, recovered: Recovered, background: Background, volatile: bool
+    ) -> None:
+        self._snapshots = snapshots
         self._member, self._storage, self._background = member, member.storage, background
         self.volatile = volatile
         self.paxos: Paxos | None = None
@@ -190,7 +190,7 @@ class Registers:
         self._save_at = self._member.now + (0.0 if succeeded else _RETRY_SECONDS)
         if succeeded and self._member.failure is None:
             # A segment is deleted only when the group's snapshots also cover its entries, however few there are.
-            self._member.snapshots.take_now()
+            self._snapshots.take_now()
             # The next snapshot needs a higher log index, even if the group writes nothing but registers.
             self._member.outbox.add(encode_entry(commands.tick()))
 

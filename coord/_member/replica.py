@@ -16,16 +16,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from coord._client.base import LATE_HEARTBEATS, EngineBase
-from coord._client.counters import Counters
+from coord._client.base import LATE_HEARTBEATS
 from coord._client.lock_requests import LockRequests
 from coord._client.loop import Loop
 from coord._client.proposals import Numbering, Outbox, Proposal
-from coord._client.reads import Read, Reads
+from coord._client.reads import Read
 from coord._client.session import OwnSession
-from coord._client.watches import Watches
-from coord._consensus.machine.state_machine import Machine
-from coord._consensus.raft import sender_check
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.messages import (
     Apply,
@@ -45,31 +41,28 @@ from coord._consensus.raft.messages import (
     SnapshotChunk,
     SnapshotMeta,
     StoreSnapshot,
-    Unknown,
 )
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.raft.settings import RaftSettings
 from coord._consensus.storage.base import Storage
 from coord._consensus.wire import version as protocol
 from coord._consensus.wire.frame import Identity
-from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import (
-    AnyMessage,
     Keepalive,
 )
-from coord._member import joining
+from coord._member.admission import Admission
 from coord._member.applier import Applier
 from coord._member.clients.service import Service
 from coord._member.discovery import Discovery
 from coord._member.divergence import DivergenceCheck
 from coord._member.elastic.discovery import ElasticDiscovery
 from coord._member.elastic.manager import ElasticManager
+from coord._member.elastic.spares import Spares
 from coord._member.fast_path import FastPath
 from coord._member.freshness import Freshness
 from coord._member.full_disk import FullDisk
 from coord._member.inbox import Inbox
-from coord._member.jobs import JobIndex
-from coord._member.joining import Joining
+from coord._member.joining import Joining, start_of
 from coord._member.leader_history import LeaderHistory
 from coord._member.leader_tasks import LeaderTasks
 from coord._member.long_log import load_log
@@ -78,10 +71,10 @@ from coord._member.peer_monitor import PeerMonitor
 from coord._member.referrals import Referrals
 from coord._member.refusals import Refusals
 from coord._member.registers import Registers
-from coord._member.schedules import ScheduleIndex
+from coord._member.report import Report
 from coord._member.seeds import Seeds
-from coord._member.shards import ShardIndex
 from coord._member.snapshots import Background, Snapshots
+from coord._member.state import ReplicaState
 from coord._member.status import ReplicaStatus
 from coord._member.temporary_demotion import TemporaryDemotion
 from coord._platform.logs import Log
@@ -97,18 +90,9 @@ _LAST = {Send}
 _ROUTINE = {Send, Persist, Apply, ProposalsTaken, ReadOk}
 
 
-class Replica(EngineBase):
-    """A member. Its components keep a reference to it, and use it only on the background thread."""
+class Replica(ReplicaState):
+    """A member. It builds its components, passes each the siblings that it uses, and runs them in order."""
 
-    outbox: Outbox
-    discovery: Discovery
-    freshness: Freshness
-    joining: Joining
-    leaders: LeaderHistory
-    reads: Reads
-    registers: Registers
-    requests: LockRequests
-    service: Service
     #: When the leader's read lease expires. Until then the local state is up to date for a reader that checks the clock
     #: before reading. The lease is suspended while entries wait to be applied, because other members may see them
     #: first.
@@ -146,34 +130,19 @@ class Replica(EngineBase):
         For `expect`, see `InitialState`. With `join`, the member never bootstraps a group and waits to be added to an
         existing group. `volatile` means that `storage` loses all data when the member stops. `wall_clock` returns the
         Unix time, from which an elastic group derives its epoch."""
-        self.identity = identity
-        self.options, self.seeds = options, seeds or Seeds()
-        self.counters = Counters()
-        self.watches = Watches()
-        self.now = now
-        self.failure = None
-        self.storage = storage
-        self.send_frame = send
-        self._set_peers = set_peers
-        self._full_disk = FullDisk(self, keep_group_number)
-        self.status = ReplicaStatus(self)
-
         recovered = storage.recover()
         for note in recovered.notes:
             _wal_log.warning("%s: %s", identity.name, note)
-        start = joining.start_of(recovered, identity, addresses, expect, join or seeds is not None)
+        start = start_of(recovered, identity, addresses, expect, join or seeds is not None)
         start = load_log(identity.name, start, storage, options)
-        self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
-        self.job_index = JobIndex(self.machine.store)
-        self.schedule_index = ScheduleIndex(self.machine.store, identity.name)
-        self.shard_index = ShardIndex(self.machine)
+        core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
+        super().__init__(identity, options, seeds or Seeds(), storage, core, send, now)
         divergence = DivergenceCheck(self)
         self.snapshots = Snapshots(
             identity.name, options, storage, self.machine, self.counters, background, divergence.report
         )
         if start.snapshot is not None:
             self._restore(start.snapshot)
-        self.core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
         protocol.check(self.core.membership.protocol, identity.max_version)
         self.core.record_version(identity.name, identity.max_version)
         self.core.schedule_first_election(now)
@@ -183,30 +152,61 @@ class Replica(EngineBase):
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.own = OwnSession(self, rng, alone=alone)
         self.requests = LockRequests(self)
-        self.registers = Registers(self, recovered, background, volatile)
-        self.membership_requests, self.service = MembershipRequests(self, self.registers.changes), Service(self, group)
-        self.joining = Joining(self, group, addresses, volatile)
-        self.referrals = Referrals(self)
-        discovery = ElasticDiscovery if self.seeds.voters else Discovery
-        address = addresses.get(identity.name, "")
-        self.discovery, self.temporary_demotion = discovery(self, group, address, seeds), TemporaryDemotion(self)
-        self.refusals, self.leaders, self.peer_monitor = Refusals(self, group), LeaderHistory(self), PeerMonitor(self)
-        self.elastic = ElasticManager(self, group, address, self.seeds) if self.seeds.voters else None
+        self.registers = registers = Registers(self, self.snapshots, recovered, background, volatile)
+        self.membership_requests = changes = MembershipRequests(self, registers.changes)
+        self.temporary_demotion = TemporaryDemotion(self, changes)
+        self.freshness, self.leaders = Freshness(self), LeaderHistory(self)
+        self._full_disk = FullDisk(self, keep_group_number)
+        self.peer_monitor = monitor = PeerMonitor(self, set_peers)
+        self.joining = joining = Joining(self, changes, monitor, self._full_disk, group, addresses, volatile)
+        self.referrals, self.refusals = Referrals(self, joining), Refusals(self, joining, group)
+
+        spares = Spares(self, self.seeds) if self.seeds.voters else None
+        admission, address = Admission(self, joining, changes, spares), addresses.get(identity.name, "")
+        discovery = Discovery if spares is None else ElasticDiscovery
+        self.discovery: Discovery = discovery(self, joining, self.refusals, monitor, admission, group, address)
+        self.status = status = ReplicaStatus(self, self.freshness, joining, self.refusals, monitor, self.discovery)
+        self.elastic: ElasticManager | None = None
+        if spares is not None:
+            self.elastic = ElasticManager(
+                self, status, self.freshness, self.discovery, spares, joining, changes, group, address
+            )
+        self.report = Report(self, status, self.leaders, monitor, registers, self.elastic)
+        self.service = Service(
+            self, joining, status, self.snapshots, self.leaders, registers, changes, self.report, group
+        )
         self.outbox = Outbox(lambda: rng.getrandbits(64), 4 * options.heartbeat, options.max_batch_bytes)
         self._outbox_term = 0
         self._housekeeping_due = now
-        self.reads, self.freshness = Reads(), Freshness(self)
         self._epoch, self.wall_clock = epoch, wall_clock
-        self.leader_tasks: LeaderTasks | None = None
         #: When the next loop iteration is due.
         self._due = now
-        self._submitted = False
-        self._answers = []
-        self.applier = self.applier_class(self, divergence, self._answers)
-        self.inbox = self.inbox_class(self)
-        self._fast_path = FastPath(self)
+        self.applier = self.applier_class(
+            self,
+            self.snapshots,
+            self.requests,
+            self.service,
+            self.freshness,
+            registers,
+            self.leaders,
+            divergence,
+            self._answers,
+        )
+        self.inbox = self.inbox_class(
+            self,
+            self.service,
+            joining,
+            self.refusals,
+            self.referrals,
+            self.discovery,
+            self.freshness,
+            changes,
+            registers,
+            self.elastic,
+        )
+        self._fast_path = FastPath(self, self.freshness, self.service, self.snapshots)
         self._handlers = self._command_handlers()
-        self.connect()
+        self.joining.connect()
 
     def _restore(self, snapshot: SnapshotMeta) -> None:
         self.snapshots.restore(snapshot)
@@ -288,18 +288,6 @@ class Replica(EngineBase):
         return self.status.may_decide()
 
     @property
-    def can_send(self) -> bool:
-        return self.core.leader is not None
-
-    @property
-    def protocol_version(self) -> int:
-        return self.machine.protocol
-
-    @property
-    def is_sole_voter(self) -> bool:
-        return self.core.lone
-
-    @property
     def in_flight(self) -> int:
         """The number of in-flight commands that are expected to complete soon."""
         core = self.core
@@ -308,22 +296,12 @@ class Replica(EngineBase):
             return own + len(paxos.proposer.active)
         return 0 if core.leader is None else own if own > uncommitted else uncommitted
 
-    def group_time(self) -> int:
-        """Return the estimated cluster time in nanoseconds. A follower may be one keepalive interval behind."""
-        core = self.core
-        return max(self.machine.time, core.cluster_time() if core.role == LEADER else core.clock_base)
-
     def close(self, timeout: float = 0.0) -> None:
         """Close the storage after the last loop iteration.
 
         This may first spend up to `timeout` seconds writing a snapshot, to make the next startup faster.
         """
         self.snapshots.close(0.0 if self.service.clients else timeout)
-
-    def transfer(self, to: str | None) -> str:
-        """Start a leadership transfer in the next loop iteration. Return "" on success, or the reason for rejecting
-        it."""
-        return self.core.transfer_leadership(self.now, to)
 
     def restart_outbox(self) -> None:
         """Resend all pending proposals after the leader or the session has changed."""
@@ -340,12 +318,6 @@ class Replica(EngineBase):
         elif core.leader is not None:
             self.freshness.renewal_sent(session, number)
             self.send(core.leader, Keepalive(core.term, session, number))
-
-    def fail(self, error: CoordError) -> None:
-        """Stop this member permanently because of a fatal error."""
-        if self.failure is None:
-            _raft_log.error("%s: stopped: %s", self.identity.name, error)
-            self.end(error)
 
     def _end_parts(self, error: CoordError) -> None:
         self.reads_until = float("-inf")
@@ -477,18 +449,6 @@ class Replica(EngineBase):
             return min(deadline, self._housekeeping_due + self.options.keepalive)
         return deadline
 
-    def send(self, to: str, message: AnyMessage) -> None:
-        self.counters.frames_sent += 1
-        # A member that lost its disk must not follow us, because we ignore its responses (pitfall 46). Each frame
-        # therefore names the recipient's incarnation, and such a member accepts only `Unknown` messages.
-        core, send = self.core, self.send_frame
-        if type(message) is Unknown:
-            recipient, version, send = self.refusals.recipient_of(to), protocol.OLDEST, self.refusals.send
-        else:
-            recipient, version = sender_check.incarnation_of(core, to), core.membership.protocol
-        if not send(to, encode(self.identity, to, message, recipient_incarnation=recipient, version=version)):
-            self.counters.frames_unsent += 1
-
     # ----------------------------------------------------------------------------------------------------------------
     # The core's commands.
 
@@ -523,18 +483,19 @@ class Replica(EngineBase):
         _raft_log.info("%s: %s in term %d, leader %s: %s", *fields, role=role, term=term, leader=command.leader)
         self.leader_tasks = None
         if self.core.provisional_senders:
-            self.connect()  # a leader has other addresses for those names: see `provisional_incarnation`
+            self.joining.connect()  # a leader has other addresses for those names: see `provisional_incarnation`
         if command.role == LEADER:
             clock = self.wall_clock if self.elastic is not None else None
             self.leader_tasks = LeaderTasks(self.core, self.machine, self.options, self.reads.add, self._epoch, clock)
         if command.leader is not None:
             self.refusals.clear()
+            self.peer_monitor.denied.clear()
             self.own.renew_now()
             self.membership_requests.advance_all()
             self.temporary_demotion.update()
 
     def _on_membership(self, command: MembershipChange) -> None:
-        self.connect()
+        self.joining.connect()
         problem = protocol.objection(command.membership.protocol, self.identity.max_version)
         if problem:
             self.fail(IdentityError(problem))
@@ -542,16 +503,9 @@ class Replica(EngineBase):
         if self.elastic is not None:
             self.elastic.on_membership(command.index, command.membership, command.committed)
         if command.committed:
-            self.keep_group(command.membership.group_number, self.identity.fingerprint)
+            self.joining.keep_group(command.membership.group_number, self.identity.fingerprint)
             self.membership_requests.advance_all()
             self.temporary_demotion.update()
-
-    def keep_group(self, number: int, fingerprint: int) -> None:
-        """Record durably that this member belongs to the given group."""
-        if number and (number, fingerprint) != (self.identity.group_number, self.identity.fingerprint):
-            self.identity = self.identity._replace(group_number=number, fingerprint=fingerprint)
-            self.inbox.forget_headers()
-            self._full_disk.write_identity()
 
     def _on_send_snapshot(self, command: SendSnapshot) -> None:
         data = self.snapshots.read(command.index, command.offset)
@@ -589,22 +543,6 @@ class Replica(EngineBase):
         self.requests.housekeep()
         self.service.housekeep()
         self.membership_requests.advance_all()
-
-    def connect(self) -> None:
-        self.inbox.forget_headers()
-        addresses = self.peers() | self.discovery.dialled | self.referrals.dialled
-        if self.elastic is not None:
-            addresses |= self.elastic.recovery.dialled
-        self.peer_monitor.set_peers(addresses)
-        self._set_peers(addresses)
-
-    def peers(self) -> dict[str, str]:
-        """Return the names and addresses of the other members."""
-        return self.joining.peers()
-
-    def reply(self, route: bytes, frame: bytes) -> bool:
-        """Send a frame back over the connection identified by `route`."""
-        return self.service.reply(route, frame)
 
 
 def member_of(loop: Loop) -> Replica:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import time
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import LockRecord
@@ -24,10 +24,12 @@ from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
 from coord._member import queries
 from coord._member.elastic.manager import ElasticManager
 from coord._member.jobs import job_summaries
+from coord._member.leader_history import LeaderHistory
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.registers import Registers
+from coord._member.state import ReplicaState
+from coord._member.status import MemberRow, ReplicaStatus
 from coord.options import FRAME_MARGIN_BYTES
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
 _ROWS_MAX, _REQUESTS_MAX = 200, 10
@@ -49,68 +51,111 @@ _LISTS = (
 )
 
 
-def report_of(replica: Replica) -> dict[str, Any]:
-    """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may be
-    truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
-    core, machine, counters = replica.core, replica.machine, replica.counters
-    every = machine.locks.records()
-    first = list(islice(every, _LOCKS_MAX))
-    locks = [lock for lock in first if not is_shard_lock(lock.name)]
-    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
-    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
-    now = replica.group_time()
-    in_doubt, paxos = machine.transactions.unfinished(), replica.registers.paxos
-    three_phase = [] if paxos is None else _three_phase_rows(paxos)
-    # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
-    jobs = sorted(job_summaries(replica, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
-    schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
-    # The page marks a schedule as paused only if its pause is listed.
-    listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, replica.schedule_index.pauses()
-    pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
-    shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
-    report = {
-        "node": core.name,
-        "role": queries.role(replica),
-        "term": core.term,
-        "leader": core.leader,
-        "quorum_ok": replica.status.quorum_ok(),
-        "quorum": majority(len(core.voters)),
-        "commit_index": core.commit,
-        "applied_index": machine.applied_index,
-        "turns": counters.iterations,
-        "lag_bounds": counters.loop_lag.bounds,
-        "lag_counts": list(counters.loop_lag.buckets),
-        "members": [_member(member, replica) for member in queries.members(replica)],
-        "history": [
-            {"ago": ago, "term": term, "leader": leader, "reason": reason}
-            for ago, term, leader, reason in reversed(replica.leaders.ago())
-        ],
-        "jobs": [job._asdict() for job in jobs[:_ROWS_MAX]],
-        "job_count": len(jobs),
-        "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
-        "schedule_count": len(schedules),
-        "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
-        "pause_count": len(pauses),
-        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
-        "shard_count": len(shards),
-        "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
-        "election_count": len(elections),
-        "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
-        "lock_count": len(every) - len(first) + len(plain),
-        "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
-        "session_count": len(machine.sessions),
-        "transactions": [*three_phase[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
-        "transaction_count": len(in_doubt) + len(three_phase),
-        "registers": [] if paxos is None else _registers(paxos),
-        "register_count": 0 if paxos is None else paxos.acceptor.count,
-        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
-        "key_count": len(machine.store),
-        "revision": machine.store.revision,
-    }
-    if replica.elastic is not None:
-        report["elastic"] = _elastic(replica.elastic, replica)
-    _shorten(report, replica.options.max_frame_bytes - FRAME_MARGIN_BYTES // 2)
-    return report
+class Report:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        status: ReplicaStatus,
+        leaders: LeaderHistory,
+        peer_monitor: PeerMonitor,
+        registers: Registers,
+        elastic: ElasticManager | None,
+    ) -> None:
+        self._status, self._leaders, self._peer_monitor = status, leaders, peer_monitor
+        self._registers, self._elastic = registers, elastic
+        self._replica = replica
+
+    def build(self) -> dict[str, Any]:
+        """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may
+        be truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
+        replica = self._replica
+        core, machine, counters = replica.core, replica.machine, replica.counters
+        every = machine.locks.records()
+        first = list(islice(every, _LOCKS_MAX))
+        locks = [lock for lock in first if not is_shard_lock(lock.name)]
+        elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
+        plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+        now = replica.group_time()
+        in_doubt, paxos = machine.transactions.unfinished(), self._registers.paxos
+        three_phase = [] if paxos is None else _three_phase_rows(paxos)
+        # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
+        jobs = sorted(job_summaries(replica, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
+        schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+        # The page marks a schedule as paused only if its pause is listed.
+        listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, replica.schedule_index.pauses()
+        pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
+        shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
+        report = {
+            "node": core.name,
+            "role": self._status.role(),
+            "term": core.term,
+            "leader": core.leader,
+            "quorum_ok": self._status.quorum_ok(),
+            "quorum": majority(len(core.voters)),
+            "commit_index": core.commit,
+            "applied_index": machine.applied_index,
+            "turns": counters.iterations,
+            "lag_bounds": counters.loop_lag.bounds,
+            "lag_counts": list(counters.loop_lag.buckets),
+            "members": [self._member(member) for member in self._status.members()],
+            "history": [
+                {"ago": ago, "term": term, "leader": leader, "reason": reason}
+                for ago, term, leader, reason in reversed(self._leaders.ago())
+            ],
+            "jobs": [job._asdict() for job in jobs[:_ROWS_MAX]],
+            "job_count": len(jobs),
+            "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
+            "schedule_count": len(schedules),
+            "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
+            "pause_count": len(pauses),
+            "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
+            "shard_count": len(shards),
+            "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
+            "election_count": len(elections),
+            "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
+            "lock_count": len(every) - len(first) + len(plain),
+            "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
+            "session_count": len(machine.sessions),
+            "transactions": [*three_phase[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
+            "transaction_count": len(in_doubt) + len(three_phase),
+            "registers": [] if paxos is None else _registers(paxos),
+            "register_count": 0 if paxos is None else paxos.acceptor.count,
+            "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
+            "key_count": len(machine.store),
+            "revision": machine.store.revision,
+        }
+        if self._elastic is not None:
+            report["elastic"] = self._elastic_status(self._elastic)
+        _shorten(report, replica.options.max_frame_bytes - FRAME_MARGIN_BYTES // 2)
+        return report
+
+    def _elastic_status(self, elastic: ElasticManager) -> dict[str, Any]:
+        """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0
+        if the event has never happened."""
+        replica = self._replica
+        gate = replica.machine.locks.gate
+        spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
+        return {
+            "voters": elastic.voters,
+            "spares": None if spares is None else spares[:_REQUESTS_MAX],
+            "spare_count": None if spares is None else len(spares),
+            "waiting_for": elastic.why(),
+            "lock_wait": gate.remaining(replica.group_time()) / NANOSECONDS,
+            "started_empty": gate.started_at,
+            "recovered": gate.recovered_at,
+            "recoveries": gate.recoveries,
+        }
+
+    def _member(self, member: MemberRow) -> dict[str, Any]:
+        return {
+            "name": member.name,
+            "address": member.address,
+            "voter": member.voter,
+            "alive": member.alive,
+            "connected": member.name == self._replica.core.name or member.name in self._peer_monitor.connected,
+            "lag": member.lag,
+            "silence": None if member.last_contact == float("inf") else member.last_contact,
+        }
 
 
 def _shorten(report: dict[str, Any], bytes_max: int) -> None:
@@ -118,35 +163,6 @@ def _shorten(report: dict[str, Any], bytes_max: int) -> None:
     while len(json.dumps(report)) > bytes_max and any(report[name] for name in _LISTS):
         rows = max((report[name] for name in _LISTS), key=lambda rows: len(json.dumps(rows)))
         del rows[len(rows) // 2 :]
-
-
-def _elastic(elastic: ElasticManager, replica: Replica) -> dict[str, Any]:
-    """Return the elastic group's status. Only the leader reports the spares. Event times are Unix timestamps, or 0 if
-    the event has never happened."""
-    gate = replica.machine.locks.gate
-    spares = sorted(elastic.spares()) if replica.core.role == LEADER else None
-    return {
-        "voters": elastic.voters,
-        "spares": None if spares is None else spares[:_REQUESTS_MAX],
-        "spare_count": None if spares is None else len(spares),
-        "waiting_for": elastic.why(),
-        "lock_wait": gate.remaining(replica.group_time()) / NANOSECONDS,
-        "started_empty": gate.started_at,
-        "recovered": gate.recovered_at,
-        "recoveries": gate.recoveries,
-    }
-
-
-def _member(member: queries.MemberRow, replica: Replica) -> dict[str, Any]:
-    return {
-        "name": member.name,
-        "address": member.address,
-        "voter": member.voter,
-        "alive": member.alive,
-        "connected": member.name == replica.core.name or member.name in replica.peer_monitor.connected,
-        "lag": member.lag,
-        "silence": None if member.last_contact == float("inf") else member.last_contact,
-    }
 
 
 def _shard_set(summary: ShardSummary) -> dict[str, Any]:

@@ -7,7 +7,6 @@ because it may shut down immediately afterwards and the roster change may need i
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.roster import MemberId, Roster
@@ -15,16 +14,14 @@ from coord._consensus.paxos.engine import Paxos
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import DEMOTE, REMOVE, REPLACE, MemberChange, placeholder_name
 from coord._consensus.raft.membership_changes import objection
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: Seconds for which a member is excluded from the acceptors after the last request to remove or demote it.
 _LEAVING_SECONDS = 10.0
 
 
 class RosterChanges:
-    def __init__(self, member: Replica) -> None:
+    def __init__(self, member: ReplicaState) -> None:
         self._member = member
         self._leaving, self._leaving_until = "", -math.inf
         self._demoting = False
@@ -103,6 +100,4 @@ class RosterChanges:
     def _can_decide(self, acceptors: list[MemberId]) -> bool:
         member, timeout = self._member, self._member.options.election_timeout[1]
         there = [who[0] for who in acceptors if member.core.membership.has(*who)]
-        return 2 * sum(name == member.core.name or member.status.silence(name) <= timeout for name in there) > len(
-            acceptors
-        )
+        return 2 * sum(name == member.core.name or member.silence(name) <= timeout for name in there) > len(acceptors)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._client.reads import Confirmation
 from coord._consensus.raft.membership import ANY, Membership
@@ -25,12 +25,12 @@ from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import SeedStatus, Seek, SeekResponse
 from coord._consensus.wire.version import features
+from coord._member.joining import Joining
+from coord._member.refusals import Refusals
 from coord._member.seed_list import SeedList
+from coord._member.state import ReplicaState
 from coord.errors import IdentityError
 from coord.transports.base import UNNAMED_PREFIX
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 #: Probes are numbered from here, so that their responses differ from those of seeds.
 FIRST_PROBE = 1 << 32
@@ -53,12 +53,22 @@ class _ProbeResponse(NamedTuple):
 class SplitBrainDetector:
     """Detects split brain by probing listed addresses that are not members, and responds to other groups' probes."""
 
-    def __init__(self, replica: Replica, group: str, address: str, seeds: SeedList | None, recovers: bool) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        refusals: Refusals,
+        group: str,
+        address: str,
+        seeds: SeedList | None,
+        recovers: bool,
+    ) -> None:
         """`recovers` means that automatic recovery is enabled: if the group loses its majority, it is recreated and its
         members join the new group."""
+        self._joining, self._refusals = joining, refusals
         self._replica, self._group, self._address, self._recovers = replica, group, address, recovers
         #: Names by address, from `peers`. Seeds have no names.
-        self._listed = dict.fromkeys(seeds.addresses, "") if seeds else replica.joining.listed()
+        self._listed = dict.fromkeys(seeds.addresses, "") if seeds else self._joining.listed()
         self._seed_list = seeds or SeedList(self._listed)
         self._addresses = self._seed_list.addresses
         #: The addresses from DNS that are not probed before `_recheck_at`.
@@ -105,7 +115,7 @@ class SplitBrainDetector:
             self._harmless, self._membership = set(), None
         if self._current_outsiders() != self.dialled:
             self.dialled = dict(self._outsiders)
-            replica.connect()
+            self._joining.dial("outsiders", self.dialled)
         if self.dialled and now >= self._probe_at:
             is_fast = now < self._fast_until or self._checking_until is not None
             self._probe_at = now + (replica.options.heartbeat if is_fast else replica.options.election_timeout[1])
@@ -126,7 +136,7 @@ class SplitBrainDetector:
     def answer(self, sender: Identity, seek: Seek) -> None:
         """Respond to a probe from a member of another group with the same name."""
         replica = self._replica
-        route = replica.refusals.route
+        route = replica.route
 
         def reply(text: str) -> None:
             response = SeekResponse(0, seek.seed, SeedStatus.UNAVAILABLE, text)
@@ -139,7 +149,7 @@ class SplitBrainDetector:
         if seek.address in self._harmless:
             self._harmless.remove(seek.address)
             self._membership = None
-        if replica.refusals.yields_to_successor(sender) or not self._lists(sender, seek.address):
+        if self._refusals.yields_to_successor(sender) or not self._lists(sender, seek.address):
             reply(_UNRELATED)
         elif replica.core.leader is None:
             reply(_RIVAL)

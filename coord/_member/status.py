@@ -5,26 +5,48 @@ Every result may be out of date a moment later.
 
 from __future__ import annotations
 
-import math
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from coord._consensus.raft.quorum import majority
-from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord._member.discovery import Discovery
+from coord._member.freshness import Freshness
+from coord._member.joining import Joining
+from coord._member.local_copy import FIRST_COPY_SECONDS
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.refusals import Refusals
+from coord._member.state import ReplicaState
+from coord.errors import Unavailable
 
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
-#: Seconds for which the first plain read of a restarted member waits until its copy is up to date.
-FIRST_COPY_SECONDS = 1.0
+class MemberRow(NamedTuple):
+    """The fields of `coord.Member`, in the same order."""
+
+    name: str
+    address: str
+    voter: bool
+    alive: bool
+    match_index: int
+    lag: int
+    last_contact: float
+    incarnation: int
 
 
 class ReplicaStatus:
     """Answers queries about a replica without changing it."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        freshness: Freshness,
+        joining: Joining,
+        refusals: Refusals,
+        peer_monitor: PeerMonitor,
+        discovery: Discovery,
+    ) -> None:
+        self._freshness, self._joining, self._refusals = freshness, joining, refusals
+        self._peer_monitor, self._discovery = peer_monitor, discovery
         self._replica = replica
-        #: When the last Raft message of each member arrived. The replica records it.
-        self.last_contact: dict[str, float] = {}
 
     def transfer_result(self) -> str | None:
         """Return "" if the leadership transfer succeeded, the reason if it failed, and None while it is in progress."""
@@ -36,21 +58,19 @@ class ReplicaStatus:
 
     def age(self, now: float) -> float:
         """Return an upper bound on the staleness of the local state, in seconds. Any thread may call this."""
-        return max(0.0, now - self._replica.freshness.fresh_at)
+        return max(0.0, now - self._freshness.fresh_at)
 
     def is_loading(self, now: float) -> bool:
         """Return whether reads must wait because this member has no data yet and its group is reachable. For one
         election timeout after startup the group is assumed to be reachable, because connecting takes time. Any thread
         may call this."""
         replica = self._replica
-        if not replica.freshness.is_blank:
+        if not self._freshness.is_blank:
             return False
         if replica.seeds.voters:
             return True  # a spare never gets data, and must not report every key as absent
-        is_new = now < replica.freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
-        return (
-            is_new or bool(replica.refusals.reason or replica.refusals.from_other_groups) or not self.lacks_majority()
-        )
+        is_new = now < self._freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
+        return is_new or bool(self._refusals.reason or self._refusals.from_other_groups) or not self.lacks_majority()
 
     def lacks_majority(self) -> bool:
         """Return whether this member has no leader and has not heard from a majority within an election timeout."""
@@ -79,11 +99,59 @@ class ReplicaStatus:
             for voters in core.quorums
         )
 
-    def silence(self, name: str) -> float:
-        """Return the seconds since the last message from member `name`, or infinity if there was none."""
-        return self._replica.now - self.last_contact.get(name, -math.inf)
-
     def silent_members(self) -> list[str]:
         """Return the members that have sent nothing within an election timeout."""
         timeout = self._replica.options.election_timeout[1]
-        return [name for name in self._replica.core.others if self.silence(name) > timeout]
+        return [name for name in self._replica.core.others if self._replica.silence(name) > timeout]
+
+    def role(self) -> str:
+        """Return this member's role, as reported in `Status.role`. Any thread may call this."""
+        core = self._replica.core
+        if core.name not in core.membership.electorate():
+            return "learner"
+        return CANDIDATE if core.role == PRE_CANDIDATE else core.role
+
+    def members(self) -> list[MemberRow]:
+        """Return a row for each member. Only the leader knows match indexes and lags. Any thread may call this."""
+        replica, core = self._replica, self._replica.core
+        leads, last_index = core.role == LEADER, core.log.last_index
+        rows = []
+        for name, record in core.membership.members.items():
+            if name == core.name:
+                match, silence = core.log.persisted if leads else 0, 0.0
+            else:
+                progress = core.progress_of(name)
+                match, silence = progress.match if progress is not None else 0, replica.silence(name)
+            rows.append(
+                MemberRow(
+                    name=name,
+                    address=self._joining.address_of(name, record),
+                    voter=record.voter,
+                    alive=silence <= replica.options.election_timeout[1],
+                    match_index=match,
+                    # On another thread, `match` may have been read after the log grew.
+                    lag=max(0, last_index - match) if leads else 0,
+                    last_contact=silence,
+                    incarnation=record.incarnation,
+                )
+            )
+        return rows
+
+    def loading_error(self) -> Unavailable:
+        """Return the error for a read that timed out while `is_loading` was true."""
+        core = self._replica.core
+        why = "it is still catching up with its leader" if core.leader else self.why_no_leader()
+        return Unavailable(
+            f"Member {core.name!r} has no data yet: {self._refusals.reason or why}. Nothing was read. Retry, or "
+            "call wait_ready() first.",
+            leader=core.leader,
+        )
+
+    def why_no_leader(self) -> str:
+        """Explain why there is no known leader, listing unresponsive members, connection failures and rejections."""
+        if why := self._discovery.why():
+            return why
+        silent = self.silent_members()
+        why = f"there is no response from {', '.join(silent)}" if silent else "an election is in progress"
+        denied = [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.items()]
+        return "; ".join([why, *denied[:1], *list(self._refusals.from_other_groups.values())[:1]])

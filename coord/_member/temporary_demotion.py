@@ -6,22 +6,19 @@ a member that a user demoted remains a learner.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, Membership
 from coord._consensus.raft.membership_changes import objection
-from coord._member.membership_requests import MembershipRequest
+from coord._member.membership_requests import MembershipRequest, MembershipRequests
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import CoordError, OutcomeUnknown
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
 
 class TemporaryDemotion:
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState, membership_requests: MembershipRequests) -> None:
+        self._membership_requests = membership_requests
         self._replica = replica
         self._leaving = False
         #: Whether a requested change is still in flight.
@@ -47,9 +44,7 @@ class TemporaryDemotion:
                 self.update()
 
         self.busy = True
-        self._replica.membership_requests.begin(
-            MembershipRequest(kind, core.name, "", False, False, done, needed=needed)
-        )
+        self._membership_requests.begin(MembershipRequest(kind, core.name, "", False, False, done, needed=needed))
 
     def _is_away(self, membership: Membership) -> bool:
         core = self._replica.core

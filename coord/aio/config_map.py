@@ -16,7 +16,7 @@ from coord._features import config_map as maps
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
-from coord._features.calls.local_view import LocalView
+from coord._features.calls.member_view import MemberView
 from coord._features.watching import open_watch
 from coord._member.replica import member_of
 from coord._platform.event_loops import TaskWaiter
@@ -36,7 +36,7 @@ class ConfigMap:
     def __init__(self, coordinator: HasBridge | Bridge) -> None:
         self._bridge = bridge_of(coordinator)
         #: The member's view, once its plain reads no longer wait for the group.
-        self._current_view: LocalView | None = None
+        self._current_view: MemberView | None = None
 
     @property
     def sync(self) -> maps.ConfigMap:
@@ -221,7 +221,7 @@ class ConfigMap:
         result = await bridge.request(
             partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision), timeout
         )
-        if isinstance(view, LocalView) and not member_of(loop).freshness.is_blank:
+        if isinstance(view, MemberView) and not member_of(loop).freshness.is_blank:
             self._current_view = view
         return result
 

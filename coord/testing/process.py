@@ -240,7 +240,7 @@ class SimProcess:
             seeds=self.start.seeds and self.start.seeds.stored_in(self._directory),
             wall_clock=lambda: simulation.wall_time(self.name),
         )
-        self.replica.service.reply, self.replica.peer_monitor.check_paused = self._reply, self._probe
+        self.replica.reply, self.replica.peer_monitor.check_paused = self._reply, self._probe
 
     def _open(self) -> SimStorage:
         simulation, hardware = self.simulation, self.simulation.hardware

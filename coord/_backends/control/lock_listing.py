@@ -12,13 +12,13 @@ from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
-from coord._member.replica import member_of
+from coord._features.calls.member_view import MemberView
 
 
 def has_quorum(caller: Caller) -> bool:
     """Return whether the group has a quorum, as far as this node knows."""
     loop = caller.running_loop()
-    return member_of(loop).status.quorum_ok() if isinstance(caller.view, LocalView) else loop.engine.may_decide()
+    return caller.view.copy.status.quorum_ok() if isinstance(caller.view, MemberView) else loop.engine.may_decide()
 
 
 def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:

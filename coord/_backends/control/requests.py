@@ -15,7 +15,7 @@ from coord._backends.control.lock_listing import has_quorum
 from coord._backends.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
 from coord._backends.control.stored_state import StoredView
 from coord._features.calls.caller import Caller
-from coord._features.calls.local_view import LocalView
+from coord._features.calls.member_view import MemberView
 from coord._features.coordinator import Coordinator
 from coord._member.replica import Replica
 from coord.errors import CoordError, Unavailable
@@ -98,7 +98,7 @@ class ControlOperation:
 
     def run(self, request: ControlRequest, arguments: dict[str, Any]) -> object:
         """Run the operation with checked arguments, and return its result."""
-        if self.needs_member and not isinstance(request.caller.view, LocalView | StoredView):
+        if self.needs_member and not isinstance(request.caller.view, MemberView | StoredView):
             raise CommandError(
                 f"The {self.name} operation needs a member. Run this command on a member's machine, with --data-dir.",
                 USAGE,

@@ -1,15 +1,22 @@
-"""A member's state for one attached client: its name, its session, and its in-flight commands."""
+"""The clients that are attached to a member: their sessions, their in-flight commands, and sending to them."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from coord._consensus.machine import replies
 from coord._consensus.security.permissions import Permissions
-from coord._consensus.wire.client_messages import Attach
+from coord._consensus.wire.client_codec import encode
+from coord._consensus.wire.client_messages import REASONS, Attach, Busy, ClientMessage, Replies
 from coord._consensus.wire.frame import Identity
 from coord._member.clients.inline_calls import PendingInlineCall
+from coord._member.state import ReplicaState
 from coord._platform.processes import ProcessIdentity
+
+#: The load-shedding counters: the reasons in `Busy`, frames dropped by the rate limit, clients removed for being
+#: silent, and replies that the transport did not accept.
+SHED = (*REASONS, "flood", "silent", "unsent")
 
 
 class AttachedClient:
@@ -96,3 +103,50 @@ class AttachedClient:
         #: Unacknowledged bytes sent for these watches, and whether more data is waiting for the window to open.
         self.unacked_bytes = 0
         self.awaits_window = False
+
+
+class Connections:
+    """The table of attached clients, which all parts of the client service share."""
+
+    def __init__(self, replica: ReplicaState) -> None:
+        self._replica = replica
+        #: Returns why the member is not ready, or "" if it is ready. Set by the replica's driver.
+        self.readiness: Callable[[], str] = str
+        #: Clients by connection.
+        self.clients: dict[bytes, AttachedClient] = {}
+        #: Clients by their attached session. The replies to a session's commands go to `AttachedClient.outcomes`.
+        self.sessions: dict[int, AttachedClient] = {}
+        #: Counted since the start; see SHED.
+        self.shed = dict.fromkeys(SHED, 0)
+        replica.counters.clients_shed = self.shed
+
+    def send(self, client: AttachedClient, message: ClientMessage) -> bool:
+        """Send a message to the client. Return False if it was dropped, in which case the client will retry."""
+        inline_call = client.inline_call
+        if inline_call is not None and inline_call.is_answered_by(message):
+            client.inline_call = None
+            if self.send_on(inline_call.route, client, message) and (
+                type(message) is not Replies or len(message.replies) == 1
+            ):
+                return True
+        return self.send_on(client.route, client, message)
+
+    def send_on(self, route: bytes, client: AttachedClient, message: ClientMessage) -> bool:
+        replica = self._replica
+        frame = encode(
+            replica.identity,
+            client.name,
+            message,
+            recipient_incarnation=client.incarnation,
+            version=min(client.version, replica.core.membership.protocol),
+        )
+        replica.counters.frames_sent += 1
+        sent = replica.reply(route, frame)
+        if not sent:
+            self.shed["unsent"] += 1
+        return sent
+
+    def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:
+        """Notify the client that its request `number` was rejected, and why."""
+        self.shed[reason] += 1
+        self.send(client, Busy(what, number, reason))

@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
@@ -25,14 +25,11 @@ from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import MemberAlive
 from coord._consensus.wire.version import active
 from coord._member import lease_file
-from coord._member.clients.context import ClientService
+from coord._member.clients.connections import AttachedClient
 from coord._member.snapshots import Background
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, attached, this_process
-
-if TYPE_CHECKING:
-    from coord._member.clients.connections import AttachedClient
-    from coord._member.replica import Replica
 
 _log = Log("coord.session")
 
@@ -73,8 +70,8 @@ class DeadOwners:
     dies, and proposes closing any session of that owner that it finds.
     """
 
-    def __init__(self, replica: Replica, service: ClientService) -> None:
-        self._replica, self._service = replica, service
+    def __init__(self, replica: ReplicaState) -> None:
+        self._replica = replica
         #: None until `watch` is called. No death is detected before that.
         self._deaths: ExitWatcher | None = None
         self._background: Background | None = None
@@ -227,15 +224,13 @@ class DeadOwners:
     # -- dead processes
 
     def on_process_death(self, process: ProcessIdentity) -> None:
-        """End the sessions of a process that is known to be dead, and remove its clients."""
+        """End the sessions of a process that is known to be dead."""
         for owner in self._attached.of(process):
             self._attached.remove(owner)
             self._disconnected.pop(owner, None)
             self.add(owner)
             if self._directory is not None:
                 is_dead(self._directory, owner.rpartition("~")[2])  # also removes the liveness lock file
-        for client in [client for client in self._service.clients.values() if client.process == process]:
-            self._service.forget(client)
         for name, member in list(self._neighbours.items()):
             if member.process == process:
                 del self._neighbours[name]

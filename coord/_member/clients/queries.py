@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._client.reads import Read
 from coord._consensus.machine import commands
@@ -40,15 +40,15 @@ from coord._consensus.wire.client_messages import (
 )
 from coord._consensus.wire.version import active
 from coord._member import queries
-from coord._member.clients.context import ClientService
+from coord._member.clients.connections import AttachedClient, Connections
 from coord._member.clients.register_calls import RegisterCalls, is_allowed, readable_by
-from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest
-from coord._member.report import report_of
+from coord._member.leader_history import LeaderHistory
+from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
+from coord._member.registers import Registers
+from coord._member.report import Report
+from coord._member.state import ReplicaState
+from coord._member.status import MemberRow, ReplicaStatus
 from coord.errors import CoordError
-
-if TYPE_CHECKING:
-    from coord._member.clients.connections import AttachedClient
-    from coord._member.replica import Replica
 
 #: A generous estimate of a row's size in a message, excluding its key and value.
 ROW_BYTES = 64
@@ -89,9 +89,20 @@ class QueryService:
     client.
     """
 
-    def __init__(self, replica: Replica, service: ClientService) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        status: ReplicaStatus,
+        leaders: LeaderHistory,
+        registers: Registers,
+        membership_requests: MembershipRequests,
+        report: Report,
+        connections: Connections,
+    ) -> None:
+        self._status, self._leaders, self._registers = status, leaders, registers
+        self._membership_requests, self._report = membership_requests, report
         self._replica = replica
-        self._service = service
+        self._connections = connections
         self._pending: dict[tuple[bytes, int], _Pending] = {}
         #: A heap of (log index that must be applied, tie-breaker, query).
         self._waiting: list[tuple[int, int, _Pending]] = []
@@ -112,7 +123,7 @@ class QueryService:
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
         if client.queries >= replica.options.max_client_questions:
-            self._service.refuse(client, QUERY, message.number, QUERIES)
+            self._connections.refuse(client, QUERY, message.number, QUERIES)
             return
         pending = _Pending(client, message, replica.now + message.timeout_ms / 1000)
         if not message.linearizable and message.min_index <= replica.machine.applied_index:
@@ -151,7 +162,7 @@ class QueryService:
             self._release()
 
     def _release(self) -> None:
-        if not self._replica.status.is_loading(self._replica.now):
+        if not self._status.is_loading(self._replica.now):
             for pending in list(self._held):
                 self._try(pending)
 
@@ -185,7 +196,7 @@ class QueryService:
             self._answer(pending, DENIED, denied)
             return
         is_plain_read = query.name in _READS and query.number <= PINGS and not query.linearizable
-        if is_plain_read and self._replica.status.is_loading(self._replica.now):
+        if is_plain_read and self._status.is_loading(self._replica.now):
             self._held[pending] = None
             return
         answer = _ANSWERS.get(query.name)
@@ -207,7 +218,7 @@ class QueryService:
             return
         self._end((pending.client.route, pending.query.number), pending)
         index = self._replica.machine.applied_index
-        self._service.send(pending.client, QueryResponse(pending.query.number, index, status, value))
+        self._connections.send(pending.client, QueryResponse(pending.query.number, index, status, value))
 
     def _end(self, place: tuple[bytes, int], pending: _Pending) -> None:
         pending.finished = True
@@ -223,7 +234,7 @@ class QueryService:
 
     def age(self) -> int:
         """Return the staleness of this member's state as reported to clients, in nanoseconds."""
-        age = self._replica.status.age(self._replica.now)
+        age = self._status.age(self._replica.now)
         return min(int(age * NANOSECONDS), (1 << 62)) if age != float("inf") else 1 << 62
 
     def _revision(self, pending: _Pending) -> Reply:
@@ -281,7 +292,7 @@ class QueryService:
         return OK, tuple(self._replica.machine.locks.pins(_text(name))[:ROWS_MAX])
 
     def _stem(self, pending: _Pending, session: object) -> Reply:
-        return OK, queries.transaction_stem(self._replica, _number(session))
+        return OK, queries.transaction_stem(self._replica, _number(session), self._replica.identity.group_number)
 
     def _transaction(self, pending: _Pending, id: object) -> Reply:
         return OK, queries.transaction(self._replica, _id(id))
@@ -311,7 +322,7 @@ class QueryService:
         if not is_allowed(call):
             raise _Malformed
         pending.poll = lambda: None
-        self._calls.add(self._replica.registers, (pending.client.name, _number(ticket)), call)
+        self._calls.add(self._registers, (pending.client.name, _number(ticket)), call)
 
     def _outcome(self, pending: _Pending, ticket: object) -> None:
         pending.poll = lambda: None
@@ -320,28 +331,26 @@ class QueryService:
     # ----------------------------------------------------------------------------------------------------------------
     # The group.
 
-    def _status(self, pending: _Pending) -> Reply:
+    def _member_status(self, pending: _Pending) -> Reply:
         replica = self._replica
         core, machine = replica.core, replica.machine
         return OK, (
             *(core.name, core.role, core.term, core.leader or "", core.commit, machine.applied_index),
-            *(core.log.last_index, core.log.first_index, machine.state_hash, replica.status.quorum_ok(), self.age()),
-            len(self._service.clients),
+            *(core.log.last_index, core.log.first_index, machine.state_hash, self._status.quorum_ok(), self.age()),
+            len(self._connections.clients),
         )
 
     def _members(self, pending: _Pending) -> Reply:
-        return OK, tuple(map(_member_row, queries.members(self._replica)[:ROWS_MAX]))
+        return OK, tuple(map(_member_row, self._status.members()[:ROWS_MAX]))
 
-    def _report(self, pending: _Pending) -> Reply:
-        return OK, json.dumps(report_of(self._replica))
+    def _status_page(self, pending: _Pending) -> Reply:
+        return OK, json.dumps(self._report.build())
 
     def _readiness(self, pending: _Pending) -> Reply:
-        return OK, self._service.readiness()
+        return OK, self._connections.readiness()
 
     def _history(self, pending: _Pending) -> Reply:
-        return OK, tuple(
-            (-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._replica.leaders.ago()
-        )
+        return OK, tuple((-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._leaders.ago())
 
     def _confirm(self, pending: _Pending) -> Reply:
         return OK, None
@@ -355,7 +364,7 @@ class QueryService:
             return REFUSED, problem
 
         def poll_transfer() -> Reply | None:
-            outcome = replica.handed_over()
+            outcome = self._status.transfer_result()
             if outcome is None:
                 return None
             return (REFUSED, outcome) if outcome else (OK, None)
@@ -378,7 +387,7 @@ class QueryService:
             _text(kind), _text(name), _text(address), bool(given & LEARNER), bool(given & FORCE), done
         )
         pending.poll = lambda: outcome[0] if outcome else None
-        self._replica.membership_requests.begin(request)
+        self._membership_requests.begin(request)
         return None
 
 
@@ -398,10 +407,10 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "decided": QueryService._decided,
     "register": QueryService._register,
     "outcome": QueryService._outcome,
-    "status": QueryService._status,
+    "status": QueryService._member_status,
     "members": QueryService._members,
     "history": QueryService._history,
-    "report": QueryService._report,
+    "report": QueryService._status_page,
     "readiness": QueryService._readiness,
     "confirm": QueryService._confirm,
     "transfer": QueryService._transfer,
@@ -455,7 +464,7 @@ def _lock_rows(requests: Sequence[HoldRecord] | Sequence[Waiting]) -> tuple[tupl
     return tuple(rows)
 
 
-def _member_row(member: queries.MemberRow) -> tuple[Any, ...]:
+def _member_row(member: MemberRow) -> tuple[Any, ...]:
     """Encode a member's row. The time since the last contact is in nanoseconds, or -1 if there has been no contact."""
     contact = -1 if member.last_contact == float("inf") else int(member.last_contact * NANOSECONDS)
     return tuple(member._replace(last_contact=contact))
@@ -470,7 +479,9 @@ def key_row(key: str, row: Row) -> KeyRow:
     return key, *row[:6]
 
 
-def page(replica: Replica, prefix: str, after: str, revision: int, *, values: bool) -> tuple[list[KeyRow], int] | None:
+def page(
+    replica: ReplicaState, prefix: str, after: str, revision: int, *, values: bool
+) -> tuple[list[KeyRow], int] | None:
     """Return the next page of keys with `prefix` as of `revision`, and the number of keys that follow the page.
 
     The keys are sorted, and the page starts after the key `after`. Returns None if `revision` is no longer in the
@@ -507,7 +518,7 @@ def page(replica: Replica, prefix: str, after: str, revision: int, *, values: bo
     return rows, 0
 
 
-def _writes_since(replica: Replica, revision: int) -> list[Write] | None:
+def _writes_since(replica: ReplicaState, revision: int) -> list[Write] | None:
     """Return the writes after `revision`, oldest first, or None if the history no longer has all of them."""
     found = replica.machine.history.since(revision)
     return None if found is None else [write for _, writes in found for write in writes]

@@ -9,23 +9,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.client_messages import Renew, Renewed, RenewedWithAge
 from coord._consensus.wire.peer_messages import KeepaliveResponses, Keepalives
 from coord._consensus.wire.version import active
-from coord._member.clients.context import ClientService
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.clients.connections import Connections
+from coord._member.state import ReplicaState
 
 
 class Renewals:
-    def __init__(self, replica: Replica, service: ClientService, age: Callable[[], int]) -> None:
+    def __init__(self, replica: ReplicaState, connections: Connections, age: Callable[[], int]) -> None:
         """Initialize the renewal queue. `age` is a function that returns the staleness of this member's state in
         nanoseconds."""
-        self._replica, self._service, self._age = replica, service, age
+        self._replica, self._connections, self._age = replica, connections, age
         #: The number of each session's latest renewal that has yet to be forwarded. Nothing is sent before `_due`.
         self.waiting: dict[int, int] = {}
         self._due = 0.0
@@ -70,8 +67,8 @@ class Renewals:
     def _notify_clients(self, time: int, renewals: Iterable[tuple[int, int, bool]]) -> None:
         age, version = self._age(), self._replica.core.membership.protocol
         for session, number, alive in renewals:
-            if (client := self._service.sessions.get(session)) is not None:
+            if (client := self._connections.sessions.get(session)) is not None:
                 fields = session, number, alive, time, client.lock_update_index
                 with_age = active("renewals with age", min(client.version, version))
                 with_age = with_age and client.pinged_revision >= self._replica.machine.store.revision
-                self._service.send(client, RenewedWithAge(*fields, age) if with_age else Renewed(*fields))
+                self._connections.send(client, RenewedWithAge(*fields, age) if with_age else Renewed(*fields))

@@ -7,15 +7,15 @@ The member keeps only short-lived state that no other party needs, so a client c
 unanswered requests can safely be lost. The state for each client is bounded: in-flight commands by count and bytes,
 queries by count, and watches by count and unacknowledged bytes. Requests beyond these limits are rejected explicitly.
 
-All of this runs on the event loop thread and uses no clock or socket directly. The time comes from `Replica.now`, and
-frames are sent through `reply`.
+All of this runs on the event loop thread and uses no clock or socket directly. The time comes from `ReplicaState.now`,
+and frames are sent through `ReplicaState.reply`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from coord._client.reads import Read
 from coord._consensus.machine import command_checks, commands, replies
@@ -35,14 +35,12 @@ from coord._consensus.wire.client_messages import (
     HELLO,
     OTHER_GROUP,
     OVER,
-    REASONS,
     SUBMIT,
     Alive,
     Attach,
     AttachResponse,
     Busy,
     Bye,
-    ClientMessage,
     Declined,
     FromClient,
     Hello,
@@ -64,7 +62,7 @@ from coord._consensus.wire.frame import BadFrame, Identity, group_hash
 from coord._consensus.wire.owner_names import is_tagged_for_other
 from coord._consensus.wire.peer_messages import AnyMessage, KeepaliveResponses, Keepalives, MemberAlive
 from coord._consensus.wire.version import features
-from coord._member.clients.connections import AttachedClient
+from coord._member.clients.connections import AttachedClient, Connections
 from coord._member.clients.dead_owners import DeadOwners
 from coord._member.clients.inline_calls import PendingInlineCall
 from coord._member.clients.queries import QueryService
@@ -73,11 +71,17 @@ from coord._member.clients.renewals import Renewals
 from coord._member.clients.session_reports import SessionReports
 from coord._member.clients.subscriptions import SubscriptionService
 from coord._member.clients.welcome import members_of, welcome
+from coord._member.joining import Joining
+from coord._member.leader_history import LeaderHistory
+from coord._member.membership_requests import MembershipRequests
+from coord._member.registers import Registers
+from coord._member.report import Report
+from coord._member.snapshots import Snapshots
+from coord._member.state import ReplicaState
+from coord._member.status import ReplicaStatus
 from coord._platform.logs import Log
+from coord._platform.processes import ProcessIdentity
 from coord.options import Options
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.net")
 
@@ -90,39 +94,37 @@ _HELLO_BYTES_MAX = 1024
 #: The minimum and maximum TTL of a client's session in nanoseconds, matching the range of `Options.session_ttl`.
 _TTL_RANGE = (NANOSECONDS // 10, 300 * NANOSECONDS)
 
-#: The load-shedding counters: the reasons in `Busy`, frames dropped by the rate limit, clients removed for being
-#: silent, and replies that the transport did not accept.
-SHED = (*REASONS, "flood", "silent", "unsent")
 
-
-class Service:
+class Service(Connections):
     """Serves all clients that are attached to one member."""
 
-    def __init__(self, replica: Replica, group: str) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        status: ReplicaStatus,
+        snapshots: Snapshots,
+        leaders: LeaderHistory,
+        registers: Registers,
+        membership_requests: MembershipRequests,
+        report: Report,
+        group: str,
+    ) -> None:
+        super().__init__(replica)
+        self._joining = joining
         self._options: Options = replica.options
         self._group_hash = group_hash(group)
-        #: Sends a frame back over the given connection. Set by the replica's driver.
-        self.reply: Callable[[bytes, bytes], bool] = _drop_frame
-        #: Also set by the driver: look up the public key of a route, and a client's permissions by key and name.
+        #: Set by the driver: look up the public key of a route, and a client's permissions by key and name.
         #: A route has the same key forever, so only frames with a client's key can reach that client's state.
         self.key_of: Callable[[bytes], bytes] = lambda route: b""
         self.permissions_of: Callable[[bytes, str], Permissions | None] = lambda key, name: None
-        #: Also set by the driver: the response to `Hello` while this member accepts no clients, and why it is not
-        #: ready.
+        #: Also set by the driver: the response to `Hello` while this member accepts no clients.
         self.declined: Callable[[], Declined | None] = lambda: None
-        self.readiness: Callable[[], str] = str
-        self.clients: dict[bytes, AttachedClient] = {}
-        #: Clients by their attached session. The replies to a session's commands go to `AttachedClient.outcomes`.
-        self.sessions: dict[int, AttachedClient] = {}
-        #: Counted since the start; see SHED.
-        self.shed = dict.fromkeys(SHED, 0)
-        replica.counters.clients_shed = self.shed
-        self.queries: QueryService = QueryService(replica, self)
-        self.subscriptions: SubscriptionService = SubscriptionService(replica, self)
+        self.queries = QueryService(replica, status, leaders, registers, membership_requests, report, self)
+        self.subscriptions = SubscriptionService(replica, status, snapshots, self)
         self.renewals: Renewals = Renewals(replica, self, self.queries.age)
         self.reports: SessionReports = SessionReports(replica, self)
-        self.dead_owners: DeadOwners = DeadOwners(replica, self)
+        self.dead_owners = DeadOwners(replica)
         #: Total bytes of all clients' entries that are in the outbox or in flight.
         self._bytes = 0
         #: The leader, term and membership index that were last sent to clients.
@@ -223,7 +225,7 @@ class Service:
         client.permissions = self.permissions_of(client.key, client.name)
         if state == ATTACHED:
             self.clients[route] = client
-        self.send(client, welcome(self._replica, self._group_hash, state))
+        self.send(client, welcome(self._replica, self._joining, self._group_hash, state))
 
     def _admit(self, sender: Identity, key: bytes, size: int) -> bool:
         """Return whether a client may attach on a new connection, and drop its record for any previous connection."""
@@ -253,10 +255,12 @@ class Service:
     def _decline(self, client: AttachedClient, message: Declined) -> None:
         identity, version = self._replica.identity, features["elastic groups"]
         if min(client.version, identity.max_version) < version:
-            self.send(client, welcome(self._replica, self._group_hash, FULL))  # which makes it try another member
+            self.send(
+                client, welcome(self._replica, self._joining, self._group_hash, FULL)
+            )  # which makes it try another member
         else:
             frame = encode(identity, client.name, message, recipient_incarnation=client.incarnation, version=version)
-            self.reply(client.route, frame)
+            self._replica.reply(client.route, frame)
 
     def _request_hello(self, route: bytes, sender: Identity) -> None:
         """Ask an unknown client to send a `Hello`.
@@ -288,7 +292,7 @@ class Service:
         """Reject the client's pending inline call, so that the client immediately retries on its main connection."""
         inline_call, client.inline_call = client.inline_call, None
         if inline_call is not None:
-            self._send(inline_call.route, client, Busy(FRAME, 0, HELLO))
+            self.send_on(inline_call.route, client, Busy(FRAME, 0, HELLO))
 
     def _bye(self, client: AttachedClient, message: Bye) -> None:
         self.forget(client)
@@ -543,11 +547,17 @@ class Service:
         if now != self._sent_leader_info:
             self._sent_leader_info = now
             if self.clients:
-                hint = LeaderUpdate(now[0], now[1], members_of(self._replica))
+                hint = LeaderUpdate(now[0], now[1], members_of(self._replica, self._joining))
                 for client in list(self.clients.values()):
                     self.send(client, hint)
 
     # ----------------------------------------------------------------------------------------------------------------
+
+    def on_process_death(self, process: ProcessIdentity) -> None:
+        """End the sessions of a process that is known to be dead, and remove its clients."""
+        self.dead_owners.on_process_death(process)
+        for client in [client for client in self.clients.values() if client.process == process]:
+            self.forget(client)
 
     def forget(self, client: AttachedClient) -> None:
         """Remove the client and all its pending requests."""
@@ -557,42 +567,6 @@ class Service:
         if self.clients.get(client.route) is client:
             del self.clients[client.route]
         self.dead_owners.forget(client)
-
-    def send(self, client: AttachedClient, message: ClientMessage) -> bool:
-        """Send a message to the client. Return False if it was dropped, in which case the client will retry."""
-        inline_call = client.inline_call
-        if inline_call is not None and inline_call.is_answered_by(message):
-            client.inline_call = None
-            if self._send(inline_call.route, client, message) and (
-                type(message) is not Replies or len(message.replies) == 1
-            ):
-                return True
-        return self._send(client.route, client, message)
-
-    def _send(self, route: bytes, client: AttachedClient, message: ClientMessage) -> bool:
-        replica = self._replica
-        frame = encode(
-            replica.identity,
-            client.name,
-            message,
-            recipient_incarnation=client.incarnation,
-            version=min(client.version, replica.core.membership.protocol),
-        )
-        replica.counters.frames_sent += 1
-        sent = self.reply(route, frame)
-        if not sent:
-            self.shed["unsent"] += 1
-        return sent
-
-    def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:
-        """Notify the client that its request `number` was rejected, and why."""
-        self.shed[reason] += 1
-        self.send(client, Busy(what, number, reason))
-
-
-def _drop_frame(route: bytes, frame: bytes) -> bool:
-    """Drop the frame. This is the default for `Service.reply` until the driver sets it."""
-    return False
 
 
 _HANDLERS: dict[type[FromClient], Callable[[Service, AttachedClient, Any], None]] = {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from coord._client.lock_request import ignore
 from coord._consensus.machine import commands, replies
@@ -28,18 +27,15 @@ from coord._consensus.wire.client_messages import (
     pages_of,
 )
 from coord._consensus.wire.version import active
-from coord._member.clients.connections import AttachedClient
-from coord._member.clients.context import ClientService
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.clients.connections import AttachedClient, Connections
+from coord._member.state import ReplicaState
 
 
 class SessionReports:
     """Sends each attached client the messages that concern its session."""
 
-    def __init__(self, replica: Replica, service: ClientService) -> None:
-        self._replica, self._service = replica, service
+    def __init__(self, replica: ReplicaState, connections: Connections) -> None:
+        self._replica, self._connections = replica, connections
         #: Acknowledgements held back for the client's next reply, which saves a frame and a wake-up.
         self.taken: dict[AttachedClient, Taken] = {}
 
@@ -63,11 +59,11 @@ class SessionReports:
     def flush_taken(self, client: AttachedClient) -> None:
         """Send the client's pending acknowledgement, if any."""
         if (taken := self.taken.pop(client, None)) is not None:
-            self._service.send(client, taken)
+            self._connections.send(client, taken)
 
     def lock_changes(self, events: Sequence[LockEvent]) -> dict[AttachedClient, list[LockRow]]:
         """Return the current state of the lock requests that `events` changed, grouped by client."""
-        clients, sessions = self._service.sessions, self._replica.machine.sessions
+        clients, sessions = self._connections.sessions, self._replica.machine.sessions
         changed: dict[AttachedClient, set[int]] = {}
         # Newest first: a grant follows the release that caused it, and the lock is idle until the new holder knows.
         for event in reversed(events):
@@ -84,7 +80,7 @@ class SessionReports:
     def report(self, client: AttachedClient, rows: list[LockRow]) -> None:
         """Send the lock updates in `rows`, followed by `client.outcomes`. Use a single frame if the client supports
         it."""
-        index, send = self._replica.machine.applied_index, self._service.send
+        index, send = self._replica.machine.applied_index, self._connections.send
         if rows and (call := client.inline_call) is not None:
             # An update would wake the client's background thread.
             rows = [row for row in rows if not call.implies(client.outcomes, row)]
@@ -125,7 +121,7 @@ class SessionReports:
         client.lock_update_index = machine.applied_index
         session = machine.sessions.get(client.session)
         if session is None:
-            self._service.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
+            self._connections.send(client, AttachResponse(client.session, machine.applied_index, OVER, [], []))
             return
         known = [(number, session.replies[number]) for number in message.unanswered if number in session.replies]
         locks = [
@@ -141,7 +137,7 @@ class SessionReports:
                 pages.append(([], rows))
         for part, (page, rows) in enumerate(pages):
             more = part < len(pages) - 1
-            self._service.send(
+            self._connections.send(
                 client, AttachResponse(client.session, machine.applied_index, OPEN, page, rows, part, more)
             )
 
@@ -171,5 +167,5 @@ class SessionReports:
             del client.revocations[hold.session, hold.request]
             self._replica.submit(commands.revoke, (hold.name, hold.session, hold.token, True), ignore)
         else:
-            self._replica.defer(self._service.send, client, LockUpdate(client.session, SIGNED_MAX, SIGNED_MAX, []))
+            self._replica.defer(self._connections.send, client, LockUpdate(client.session, SIGNED_MAX, SIGNED_MAX, []))
         return GONE

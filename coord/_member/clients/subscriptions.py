@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._client.prefixes import PrefixIndex
 from coord._consensus.machine.lock_table import LockEvent
@@ -40,13 +40,12 @@ from coord._consensus.wire.client_messages import (
     WatchRequest,
     WatchUpdate,
 )
-from coord._member.clients.context import ClientService
+from coord._member.clients.connections import AttachedClient, Connections
 from coord._member.clients.queries import ROW_BYTES, key_row, page
 from coord._member.queries import election_leader
-
-if TYPE_CHECKING:
-    from coord._member.clients.connections import AttachedClient
-    from coord._member.replica import Replica
+from coord._member.snapshots import Snapshots
+from coord._member.state import ReplicaState
+from coord._member.status import ReplicaStatus
 
 #: Maximum unacknowledged messages and bytes in flight for one watch.
 _MESSAGES_MAX = 8
@@ -120,9 +119,12 @@ class _LockWatch(_Subscription):
 class SubscriptionService:
     """Manages the watches of all clients that are attached to one member."""
 
-    def __init__(self, replica: Replica, service: ClientService) -> None:
+    def __init__(
+        self, replica: ReplicaState, status: ReplicaStatus, snapshots: Snapshots, connections: Connections
+    ) -> None:
+        self._status, self._snapshots = status, snapshots
         self._replica = replica
-        self._service = service
+        self._connections = connections
         self._watches: dict[tuple[bytes, int], _KeyWatch] = {}
         self._by_prefix: PrefixIndex[_KeyWatch] = PrefixIndex()
         #: The revision of the last `publish`.
@@ -150,7 +152,7 @@ class SubscriptionService:
         """Start or restart a watch."""
         self._end(client, message.number)
         if client.permissions is not None and client.permissions.denies_watch(message.prefix):
-            self._service.refuse(client, WATCH, message.number, FORBIDDEN)
+            self._connections.refuse(client, WATCH, message.number, FORBIDDEN)
         elif self._admit(client, message.number, partial(self.watch, client, message)):
             if not self._watches:
                 self._published = self._replica.machine.store.revision
@@ -164,7 +166,7 @@ class SubscriptionService:
         """Start or restart observing an election for the client."""
         self._end(client, message.number)
         if client.permissions is not None and client.permissions.denies_observing(message.name):
-            self._service.refuse(client, WATCH, message.number, FORBIDDEN)
+            self._connections.refuse(client, WATCH, message.number, FORBIDDEN)
         elif self._admit(client, message.number, partial(self.observe, client, message)):
             lock = _LockWatch(client, message, self._replica.now)
             self._locks[client.route, message.number] = lock
@@ -211,16 +213,16 @@ class SubscriptionService:
     def _admit(self, client: AttachedClient, number: int, retry: Callable[[], None]) -> bool:
         """Return whether the watch may start now. If it has to wait for this member's data, `retry` is called later."""
         if len(client.watches) >= WATCHES_MAX:
-            self._service.refuse(client, WATCH, number, WATCHES)
+            self._connections.refuse(client, WATCH, number, WATCHES)
             return False
         client.watches.add(number)
-        if self._replica.status.is_loading(self._replica.now):
+        if self._status.is_loading(self._replica.now):
             self._held[client.route, number] = retry
             return False
         return True
 
     def _release(self) -> None:
-        if not self._replica.status.is_loading(self._replica.now):
+        if not self._status.is_loading(self._replica.now):
             for retry in list(self._held.values()):
                 retry()
 
@@ -273,7 +275,7 @@ class SubscriptionService:
         replica = self._replica
         return (
             replica.now >= self._advance_at
-            or replica.snapshots.started_index > self._advanced_index
+            or self._snapshots.started_index > self._advanced_index
             or self._turnover() >= self._advance_by
         )
 
@@ -287,7 +289,7 @@ class SubscriptionService:
     def _plan_advance(self) -> None:
         self._advance_at = self._replica.now + self._replica.options.session_ttl
         self._advance_by = self._turnover() + _TURNOVER
-        self._advanced_index = self._replica.snapshots.started_index
+        self._advanced_index = self._snapshots.started_index
 
     def _turnover(self) -> float:
         machine = self._replica.machine
@@ -336,7 +338,7 @@ class SubscriptionService:
         lock.in_flight.clear()
         lock.in_flight.append(((index, "", False), 0))
         self._set_retry(lock)
-        self._service.send(lock.client, HolderUpdate(lock.number, index, holder))
+        self._connections.send(lock.client, HolderUpdate(lock.number, index, holder))
 
     # ----------------------------------------------------------------------------------------------------------------
     # Keys.
@@ -379,7 +381,7 @@ class SubscriptionService:
         watch.client.unacked_bytes += found.size
         if len(watch.in_flight) == 1:
             self._set_retry(watch)
-        self._service.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
+        self._connections.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
 
     def _clear(self, watch: _KeyWatch) -> None:
         watch.client.unacked_bytes -= sum([size for _, size in watch.in_flight])

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.client_codec import ADDRESS_BYTES_MAX
 from coord._consensus.wire.client_messages import OTHER_GROUP, ROWS_MAX, Welcome
+from coord._member.joining import Joining
+from coord._member.state import ReplicaState
 
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
-
-def welcome(replica: Replica, group_hash: int, state: str) -> Welcome:
+def welcome(replica: ReplicaState, joining: Joining, group_hash: int, state: str) -> Welcome:
     """Return the response to a `Hello`."""
     core, options = replica.core, replica.options
     settings = {
@@ -26,23 +23,23 @@ def welcome(replica: Replica, group_hash: int, state: str) -> Welcome:
         "max_client_bytes": options.max_client_bytes,
         "max_client_questions": options.max_client_questions,
     }
-    if replica.elastic is not None:
+    if replica.seeds.voters:
         # A `session_ttl` that the group accepts from clients. The log of a new group has no limit yet.
         own = settings["session_ttl"]
         settings["ttl_max"] = min(own, replica.machine.locks.gate.ttl_max or own)
-    members = [] if state == OTHER_GROUP else members_of(replica)
+    members = [] if state == OTHER_GROUP else members_of(replica, joining)
     return Welcome(
         *(group_hash, state, core.leader or "", core.term, members),
         *(core.membership.protocol, settings, replica.machine.applied_index),
     )
 
 
-def members_of(replica: Replica) -> list[tuple[str, str, bool]]:
+def members_of(replica: ReplicaState, joining: Joining) -> list[tuple[str, str, bool]]:
     """Return (name, address, voter) for each member.
 
     An address is left empty if it exceeds the clients' length limit.
     """
-    found, members = replica.peers(), replica.core.membership.members
+    found, members = joining.peers(), replica.core.membership.members
     addresses = {name: found.get(name, record.address) for name, record in members.items()}
     fitting = {name for name, address in addresses.items() if len(address.encode()) <= ADDRESS_BYTES_MAX}
     return [(name, addresses[name] if name in fitting else "", members[name].voter) for name in members][:ROWS_MAX]

@@ -8,15 +8,12 @@ the same data directory.
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import Leave
 from coord._consensus.wire.version import active
 from coord._member.elastic.roles import Leaving
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: The fractions of its timeout after which a departure is `Leaving.URGENT` and `Leaving.FINAL`.
 _URGENT_AFTER, _FINAL_AFTER = 0.3, 0.6
@@ -28,7 +25,7 @@ _STILL_LISTED = 10
 class Departures:
     """Tracks which members are known to be shutting down gracefully. This may include the local member."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaState) -> None:
         self._replica = replica
         #: When this member's own departure started, and when it times out.
         self.started_at = self.ends_at = math.inf

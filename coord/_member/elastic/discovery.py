@@ -7,20 +7,19 @@ only the leader. A process that has seen the group records that fact, and never 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_messages import SeedStatus, Seek, SeekResponse
-from coord._member import admission
+from coord._member.admission import Admission, is_address
 from coord._member.bootstrap import Bootstrap, is_fresh, unwritable
 from coord._member.discovery import Discovery
 from coord._member.elastic.dns_bootstrap import DnsBootstrap
+from coord._member.joining import Joining
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.refusals import Refusals
 from coord._member.seed_list import DnsSeedList, address_number
-from coord._member.seeds import Seeds
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -39,8 +38,17 @@ _FORMER = 10
 class ElasticDiscovery(Discovery):
     """Group discovery for a member that was started with `voters=`."""
 
-    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds | None) -> None:
-        super().__init__(replica, group, address, seeds)
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        refusals: Refusals,
+        peer_monitor: PeerMonitor,
+        admission: Admission,
+        group: str,
+        address: str,
+    ) -> None:
+        super().__init__(replica, joining, refusals, peer_monitor, admission, group, address)
         self._window: list[str] = []
         self._rotate_at = -math.inf
         #: From the last `SPARE` response: the leader's address, the members' addresses, and when it arrived.
@@ -62,7 +70,7 @@ class ElasticDiscovery(Discovery):
             self._changed_at = replica.now
             self._bootstrap.forget_unlisted()
         if replica.now >= self._forget_at():
-            replica.joining.forget_oldest_former()
+            self._joining.forget_oldest_former()
         super().when_due()
 
     def member_addresses(self) -> list[str]:
@@ -85,12 +93,20 @@ class ElasticDiscovery(Discovery):
 
     def _make_bootstrap(self) -> Bootstrap:
         if isinstance(self.seed_list, DnsSeedList):
-            return DnsBootstrap(self._replica, self._group, self._seeds, self.seed_list, self._address)
+            return DnsBootstrap(
+                self._replica,
+                self._joining,
+                self._peer_monitor,
+                self._group,
+                self._seeds,
+                self.seed_list,
+                self._address,
+            )
         return super()._make_bootstrap()
 
     def _forget_at(self) -> float:
         replica = self._replica
-        return replica.joining.former_since + _FORMER * replica.options.election_timeout[1]
+        return self._joining.former_since + _FORMER * replica.options.election_timeout[1]
 
     def _is_waiting_for_room(self) -> bool:
         return self.spare and self._replica.now < self._refused_at + self._replica.options.election_timeout[1]
@@ -171,7 +187,7 @@ class ElasticDiscovery(Discovery):
         if not self.spare:
             _log.info("%s: the group has no room for another member, so this host is a spare", replica.core.name)
         self._on_group_found(leader, address)
-        self._leader, self._members = address, [address, *filter(admission.is_address, members.split())]
+        self._leader, self._members = address, [address, *filter(is_address, members.split())]
         self.spare, self._refused_at = True, replica.now
         # One response may be lost or late.
         self._leader_only_until = replica.now + 2 * replica.options.election_timeout[1] / _POLLS
@@ -193,5 +209,5 @@ class ElasticDiscovery(Discovery):
         self.found_group = sender.group_number or self.found_group
         self._bootstrap.group_exists = True
         # Unlike a static seed, an address from DNS is not queried in every round.
-        if leader != self._address and admission.is_address(leader):
+        if leader != self._address and is_address(leader):
             self._record_leader(leader)

@@ -14,18 +14,17 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.bootstrap import BootstrapRecord
 from coord._consensus.raft.membership import Membership
 from coord._consensus.raft.quorum import majority
 from coord._consensus.wire.frame import Identity
 from coord._member.bootstrap import Bootstrap, EmptySeed
+from coord._member.joining import Joining
+from coord._member.peer_monitor import PeerMonitor
 from coord._member.seed_list import DnsSeedList
 from coord._member.seeds import Seeds
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: How long the DNS answer must be unchanged, in multiples of the maximum election timeout (5 s by default).
 _SETTLE = 5 / 3
@@ -41,8 +40,17 @@ class DnsBootstrap(Bootstrap):
 
     _seed_list: DnsSeedList
 
-    def __init__(self, replica: Replica, group: str, seeds: Seeds, seed_list: DnsSeedList, address: str) -> None:
-        super().__init__(replica, group, seeds, seed_list)
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        peer_monitor: PeerMonitor,
+        group: str,
+        seeds: Seeds,
+        seed_list: DnsSeedList,
+        address: str,
+    ) -> None:
+        super().__init__(replica, joining, peer_monitor, group, seeds, seed_list)
         self._address = address
         #: The accepted membership whose majority is missing, and since when.
         self._missing: tuple[Membership | None, float] = None, math.inf

@@ -6,20 +6,16 @@ vote, so its absence proves nothing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._consensus.raft.membership import ANY, Membership
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 
 class ListedMembers:
     """The members that this member has seen in a DNS answer. The record survives a restart."""
 
-    def __init__(self, replica: Replica, seeds: Seeds, seed_list: SeedList) -> None:
+    def __init__(self, replica: ReplicaState, seeds: Seeds, seed_list: SeedList) -> None:
         self._replica, self._keep, self._seed_list = replica, seeds.keep_listed, seed_list
         self._incarnations = seeds.listed
         #: The inputs of the last update.

@@ -1,22 +1,23 @@
-"""Owns a member's components for elastic groups (`voters=`), and connects them to the `Replica`."""
+"""Owns a member's components for elastic groups (`voters=`), and runs their timers."""
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING
 
 from coord._consensus.raft.membership import Membership
 from coord._consensus.wire.frame import Identity
 from coord._consensus.wire.peer_messages import Leave, RecoveryMessage
+from coord._member.discovery import Discovery
 from coord._member.elastic.departures import Departures
 from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.role_driver import RoleDriver
 from coord._member.elastic.roles import VOTER_SILENCE, Leaving
 from coord._member.elastic.spares import Spares
-from coord._member.seeds import Seeds
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.freshness import Freshness
+from coord._member.joining import Joining
+from coord._member.membership_requests import MembershipRequests
+from coord._member.state import ReplicaState
+from coord._member.status import ReplicaStatus
 
 #: The default time limit for leaving the group gracefully, in seconds.
 LEAVE_SECONDS = 20.0
@@ -25,15 +26,26 @@ LEAVE_SECONDS = 20.0
 class ElasticManager:
     """Manages one member's role in an elastic group. Use it only on the event loop thread."""
 
-    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds) -> None:
-        self._replica, self._seeds = replica, seeds
+    def __init__(
+        self,
+        replica: ReplicaState,
+        status: ReplicaStatus,
+        freshness: Freshness,
+        discovery: Discovery,
+        spares: Spares,
+        joining: Joining,
+        membership_requests: MembershipRequests,
+        group: str,
+        address: str,
+    ) -> None:
+        self._status, self._freshness, self._discovery = status, freshness, discovery
+        self._spares = spares
+        self._replica = replica
+        self._seeds = seeds = replica.seeds
         self.voters = seeds.voters
-        self.waiting = Spares(replica, seeds)
         self._departures = Departures(replica)
-        self._driver = RoleDriver(
-            replica, seeds, replica.discovery.seed_list, self._departures, replica.registers.changes
-        )
-        self.recovery = Recovery(replica, group, address, seeds, replica.discovery.seed_list)
+        self._driver = RoleDriver(replica, membership_requests, seeds, discovery.seed_list, self._departures)
+        self.recovery = Recovery(replica, joining, status, group, address, seeds, discovery.seed_list)
         #: When the leader next runs the policy. An idle leader runs it with each heartbeat, so no timer is needed.
         self._policy_at = -math.inf
         #: While this member is leaving, the time since which a majority of the voters has been known to be down.
@@ -57,7 +69,7 @@ class ElasticManager:
         self._departures.when_due()
         self.recovery.when_due()
         if self._departures.own:
-            has_majority = replica.status.may_decide()
+            has_majority = self._status.may_decide()
             self._majority_gone_at = math.inf if has_majority else min(replica.now, self._majority_gone_at)
         if replica.core.leading is not None and replica.now >= self._policy_at:
             self._policy_at = replica.now + replica.options.heartbeat / 2
@@ -81,7 +93,7 @@ class ElasticManager:
         # Every roll-out brings new names. Removed members are forgotten one change later, once they were notified.
         for name in self._removed - membership.members.keys() - core.membership.members.keys():
             core.forget_member(name)
-            self._replica.status.last_contact.pop(name, None)
+            self._replica.last_contact.pop(name, None)
         self._names, self._removed = set(membership.members), self._names - membership.members.keys()
         # If a host rejoins under its name, the new record matches any incarnation until the host has responded.
         for name in self._removed:
@@ -89,7 +101,7 @@ class ElasticManager:
 
     def spares(self) -> list[str]:
         """Return the names of the hosts that this member has recently rejected because the group is full."""
-        return self.waiting.names()
+        return self._spares.names()
 
     def leave(self, timeout: float = LEAVE_SECONDS) -> None:
         """Start leaving the group: hand over this member's leadership and vote, and ask the leader to remove it.
@@ -143,14 +155,14 @@ class ElasticManager:
     @property
     def caught_up(self) -> bool:
         """Whether this member has been admitted to the group and has caught up with the leader at least once."""
-        return self._replica.core.belonged and self._replica.freshness.fresh_at > -math.inf
+        return self._replica.core.belonged and self._freshness.fresh_at > -math.inf
 
     def why(self) -> str:
         """Return what this member is waiting for, or "" if it is a caught-up member that is not leaving."""
         replica = self._replica
         if self._departures.own:
             return "this member is leaving the group"
-        if reason := self.recovery.why() or replica.discovery.why():
+        if reason := self.recovery.why() or self._discovery.why():
             return reason
         if not replica.core.belonged:
             return "this member is waiting to be admitted to the group"

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.quorum import majority
@@ -27,14 +26,14 @@ from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport, R
 from coord._consensus.wire.version import active, features
 from coord._member.elastic.listed_members import ListedMembers
 from coord._member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, SurvivorScan
+from coord._member.joining import Joining
 from coord._member.replay import Replayed
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
+from coord._member.state import ReplicaState
+from coord._member.status import ReplicaStatus
 from coord._platform.logs import Log
 from coord.errors import StorageError, Unavailable
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -47,7 +46,17 @@ class Recovery:
     """Responds to recovery probes, and takes part in automatic recovery if `Seeds.recover` is set. Nothing runs while
     the group has a leader."""
 
-    def __init__(self, replica: Replica, group: str, address: str, seeds: Seeds, seed_list: SeedList) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        joining: Joining,
+        status: ReplicaStatus,
+        group: str,
+        address: str,
+        seeds: Seeds,
+        seed_list: SeedList,
+    ) -> None:
+        self._joining, self._status = joining, status
         self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
         self._promise = seeds.promise
         self._dns = seeds.dns if seeds.recover else None
@@ -61,11 +70,6 @@ class Recovery:
         self._checked = -1, ""
         if self._promise.serial:
             replica.core.withdraw(replica.now)
-
-    @property
-    def dialled(self) -> dict[str, str]:
-        """The addresses to connect to, keyed by transport peer name."""
-        return {} if self._scan is None else self._scan.dialled
 
     def why(self) -> str:
         """Return what the recovery is waiting for, or "" if no recovery is pending. Any thread may call this."""
@@ -83,7 +87,6 @@ class Recovery:
     def when_due(self) -> None:
         replica = self._replica
         shortest, longest = replica.options.election_timeout
-        dialled = self.dialled
         if self._dns is not None:
             self._listed.update()
         if not self._is_lost():
@@ -95,10 +98,9 @@ class Recovery:
         if due:
             assert self._dns is not None
             self._due = replica.now + shortest / 2
-            self._scan = self._scan or SurvivorScan(replica, self._group, self._address, self._dns)
+            self._scan = self._scan or SurvivorScan(replica, self._joining, self._group, self._address, self._dns)
             self._scan.update()
-        if self.dialled != dialled:
-            replica.connect()
+        self._joining.dial("survivors", {} if self._scan is None else self._scan.dialled)
         if due and self._scan is not None:
             self._scan.probe()
             self._set_obstacle(self._advance(self._scan))
@@ -110,7 +112,7 @@ class Recovery:
             frame = encode(
                 replica.identity, sender.name, self._report(message), recipient_incarnation=to, version=version
             )
-            replica.reply(replica.refusals.route, frame)
+            replica.reply(replica.route, frame)
         elif self._scan is not None:
             self._scan.on_report(sender, message)
 
@@ -120,7 +122,7 @@ class Recovery:
             state = RecoveryState.UNRELATED
         elif not replica.identity.group_number:
             state = RecoveryState.EMPTY
-        elif replica.status.quorum_ok():
+        elif self._status.quorum_ok():
             state = RecoveryState.SERVING
         elif self._dns is None:
             state = RecoveryState.DISABLED

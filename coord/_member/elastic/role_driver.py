@@ -5,19 +5,15 @@ Each decision is made from the current state, so a step that is rejected or lost
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._consensus.raft.membership import DEMOTE, PROMOTE, MemberChange, MemberRecord, Membership, placeholder_name
 from coord._consensus.raft.progress import Progress
 from coord._member.elastic.departures import Departures
 from coord._member.elastic.roles import TRANSFER, VOTE_MOVES_AFTER, MemberAssessment, RoleStep, next_step
-from coord._member.roster_changes import RosterChanges
+from coord._member.membership_requests import MembershipRequests
 from coord._member.seed_list import SeedList
 from coord._member.seeds import Seeds
+from coord._member.state import ReplicaState
 from coord._platform.logs import Log
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 _log = Log("coord.raft")
 
@@ -31,10 +27,16 @@ class RoleDriver:
     """Promotes, demotes and removes members according to the role policy while this member is the leader."""
 
     def __init__(
-        self, replica: Replica, seeds: Seeds, seed_list: SeedList, departures: Departures, roster: RosterChanges
+        self,
+        replica: ReplicaState,
+        membership_requests: MembershipRequests,
+        seeds: Seeds,
+        seed_list: SeedList,
+        departures: Departures,
     ) -> None:
+        self._membership_requests = membership_requests
         self._seed_list = seed_list
-        self._replica, self._seeds, self._departures, self._roster = replica, seeds, departures, roster
+        self._replica, self._seeds, self._departures = replica, seeds, departures
         #: The member whose change was last put off, for example until the registers have been copied.
         self._postponed = ""
         #: By name and incarnation: the log index of the first known membership with that member.
@@ -136,8 +138,8 @@ class RoleDriver:
             return
         change = MemberChange(step.kind, step.name, core.history.latest_index, learner=step.kind == DEMOTE)
         if step.name != self._postponed:
-            self._roster.abandon(self._postponed)
-        verdict = replica.membership_requests.attempt(change)
+            self._membership_requests.roster.abandon(self._postponed)
+        verdict = self._membership_requests.attempt(change)
         self._postponed = "" if verdict.index else step.name
         if verdict.index:
             _log.info("%s: starting membership change '%s %s': %s", core.name, step.kind, step.name, step.reason)

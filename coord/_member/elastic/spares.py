@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from coord._member.elastic.roles import EXTRA_MEMBERS
 from coord._member.seeds import Seeds
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
+from coord._member.state import ReplicaState
 
 #: How long a host counts as a spare after its last request, in multiples of the maximum election timeout.
 _COUNTS_FOR = 5
@@ -18,7 +14,7 @@ _SPARES_MAX = 4096
 class Spares:
     """Tracks the hosts that this leader has rejected because the group is full."""
 
-    def __init__(self, replica: Replica, seeds: Seeds) -> None:
+    def __init__(self, replica: ReplicaState, seeds: Seeds) -> None:
         self._replica, self._members_max = replica, seeds.voters + EXTRA_MEMBERS
         #: By name: when it was last rejected, oldest first.
         self._rejected_at: dict[str, float] = {}

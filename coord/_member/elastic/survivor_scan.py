@@ -11,17 +11,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._consensus.wire.frame import Identity, group_hash
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport
 from coord._consensus.wire.version import features
+from coord._member.joining import Joining
+from coord._member.state import ReplicaState
 from coord._platform.dns import DnsAnswer
 from coord.transports.base import UNNAMED_PREFIX
-
-if TYPE_CHECKING:
-    from coord._member.replica import Replica
 
 #: How long an address stays expected (30 s by default), and how long a report or a DNS answer is valid after it was
 #: requested (6 s by default). Both are multiples of the maximum election timeout.
@@ -38,7 +37,10 @@ class Response(NamedTuple):
 class SurvivorScan:
     """Probes all known addresses for surviving processes while the group has no leader."""
 
-    def __init__(self, replica: Replica, group: str, address: str, dns: Callable[[bool], DnsAnswer]) -> None:
+    def __init__(
+        self, replica: ReplicaState, joining: Joining, group: str, address: str, dns: Callable[[bool], DnsAnswer]
+    ) -> None:
+        self._joining = joining
         self._replica, self._group, self._address, self._dns = replica, group_hash(group), address, dns
         self._expected_seconds = EXPECTED_TIMEOUTS * replica.options.election_timeout[1]
         self._valid_seconds = _FRESH * replica.options.election_timeout[1]
@@ -69,7 +71,7 @@ class SurvivorScan:
         self._responses = {
             key: one for key, one in self._responses.items() if now < one.probed_at + self._valid_seconds
         }
-        addresses = [*self._expected, *self._replica.peers().values()]
+        addresses = [*self._expected, *self._joining.peers().values()]
         self.dialled = {UNNAMED_PREFIX + address: address for address in addresses if address != self._address}
 
     def probe(self) -> None:

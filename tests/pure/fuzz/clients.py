@@ -144,7 +144,7 @@ class Harness:
             alone=True,
             group=_GROUP,
         )
-        replica.service.reply = self._reply
+        replica.reply = self._reply
         what = chooser.byte()
         if what & 1:
             rights = Permissions(("db/",), ("é/", "t/"), ("jobs/",), what & 2 == 2)

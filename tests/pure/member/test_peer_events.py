@@ -15,11 +15,11 @@ class Follower:
     """As much of a member as the question needs."""
 
     def __init__(self, options: Options) -> None:
-        self.options, self.now, self.refusals = options, 0.0, SimpleNamespace(denied={})
+        self.options, self.now = options, 0.0
         self.core = SimpleNamespace(
             role=FOLLOWER, leader="b", leader_contact=0.0, settings=SimpleNamespace(lease_reads=options.lease_reads)
         )
-        self.monitor = PeerMonitor(self)
+        self.monitor = PeerMonitor(self, lambda addresses: None)
         #: When it asked, and for how long it waits for an answer.
         self.asked: list[tuple[float, float]] = []
         self.monitor.check_paused = lambda peer, probe_timeout: self.asked.append(

@@ -88,7 +88,7 @@ class Member:
             "role": (core.role, core.leader),
             "log": (core.log.base, core.log.last_index, core.log.last_term, core.log.persisted, core.log.epoch),
             "commit": (core.commit, core.applied, core.deadline()),
-            "heard": {name: self.now - replica.status.silence(name) for name in "ac"},
+            "heard": {name: self.now - replica.silence(name) for name in "ac"},
             "counters": {name: getattr(counters, name) for name in names},
             "disk": self.disk.fingerprint(),
             "sent": len(self.sent),

@@ -434,7 +434,7 @@ def test_a_disk_too_full_for_the_group_number_does_not_stop_the_member() -> None
         kept.append((number, fingerprint))
 
     replica._full_disk._keep_group_number = keep
-    replica.keep_group(77, 78)
+    replica.joining.keep_group(77, 78)
     replica._housekeep()
     assert replica.failure is None and not kept
     room.append(True)
@@ -462,7 +462,7 @@ def test_rejections_of_a_peer_from_another_group_are_rate_limited() -> None:
         told.append((route, frame))
         return True
 
-    replica.service.reply = reply
+    replica.reply = reply
 
     def say(number: int, incarnation: int) -> None:
         sender = unknown_peer._replace(incarnation=incarnation)

@@ -104,7 +104,7 @@ def test_a_write_is_not_repeated_if_its_member_dies_before_replying(three: Group
     _, first, second = leader_first(three)
     client = make_client().open(first)
     service = three.nodes[first]._caller.running_loop().engine.service
-    service.reply = lambda route, frame: True  # nothing gets out from here on
+    service._replica.reply = lambda route, frame: True  # nothing gets out from here on
     done = client.make(commands.put, "once", b"\x01")
     client.submit(first, done)
     index = until(lambda: three.nodes[second].config.get("once", None) and three.nodes[second].config.revision, "done")

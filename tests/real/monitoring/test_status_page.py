@@ -24,9 +24,9 @@ from selenium.webdriver.common.keys import Keys
 
 import coord
 from commits.databases import Database
-from coord import health
 from coord._consensus.wire.timetable import Timetable
 from coord._features.calls.caller import caller_of
+from coord._member.report import Report
 from coord.testing.participants import HookedParticipant
 from processes.harness import Group
 from support.ports import free_addresses, free_port
@@ -340,14 +340,14 @@ def check_the_report_of_an_elastic_group(page):
     elastic = {"voters": 3, "spares": [HOSTILE], "spare_count": 12, "waiting_for": HOSTILE, "lock_wait": 41.5}
     elastic |= {"started_empty": now - 86400, "recovered": now - 300, "recoveries": 1}
 
-    def elastic_report(replica, report_of=health.report_of):
-        report = report_of(replica)
+    def elastic_report(self, build=Report.build):
+        report = build(self)
         report["members"][2]["voter"] = False
         return report | {"elastic": dict(elastic)}
 
     assert page.text("#voters") == page.text("#notice") == ""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(health, "report_of", elastic_report)
+        patch.setattr(Report, "build", elastic_report)
         until(lambda: page.text("#voters") == "2 of 3", "it shows the voters")
         assert (page.text("#learners"), page.text("#spares")) == ("1", "12")
         assert re.sub(r"\d+ min", "N min", page.text("#notice")) == (
@@ -360,14 +360,14 @@ def check_the_report_of_an_elastic_group(page):
 
 
 def check_the_report_of_an_older_member(page, monkeypatch):
-    def older_report(replica, report_of=health.report_of):
-        report = report_of(replica)
+    def older_report(self, build=Report.build):
+        report = build(self)
         for member in report["members"]:
             member["alive"] &= member["name"] != "web-3"  # it may have been heard during the transfer
             del member["connected"]
         newer = "jobs", "job_count", "schedules", "schedule_count", "shards", "shard_count", "election_count"
         return {key: value for key, value in report.items() if key not in newer}
 
-    monkeypatch.setattr(health, "report_of", older_report)
+    monkeypatch.setattr(Report, "build", older_report)
     until(lambda: page.text("#up") == "2 of 3, 1 unknown", "it does not guess")
     assert all("older release" in page.text(f"#{table}") for table in ("jobs", "schedules", "shards"))

@@ -133,7 +133,7 @@ class Witness:
             outbox=SimpleNamespace(add=self.proposed.append),
         )
         deaths: Any = SimpleNamespace(is_running=lambda process: True, watch=lambda process: None, unwatch=print)
-        self.owners = DeadOwners(self.replica, SimpleNamespace(clients={}))
+        self.owners = DeadOwners(self.replica)
         self.owners.watch(deaths, lambda task: task()(), None, int)
 
     def sees_die(self, directory: Path | str, incarnation: int = 1) -> None:

@@ -19,7 +19,7 @@ import pytest
 import coord
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions
 from coord._consensus.wire import frame as frames
-from coord._member.clients.service import SHED
+from coord._member.clients.connections import SHED
 from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of

@@ -226,7 +226,7 @@ def test_a_member_reports_a_wrong_key_as_the_cause_of_having_no_leader(locked: S
     node = locked.start("b")
     locked.start("c", key="c-new").stop()
     until(
-        lambda: node._caller.loop is not None and node._caller.loop.engine.refusals.denied,
+        lambda: node._caller.loop is not None and node._caller.loop.engine.peer_monitor.denied,
         "b hears that a has another key",
     )
     with pytest.raises(coord.Unavailable, match="this process has the wrong key for that member"):

@@ -11,7 +11,6 @@ from commits.databases import Database
 from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.paxos.operations import INCREMENT, RegisterCall
 from coord._features.register import CACHE_SECONDS
-from coord._member.report import report_of
 from coord.testing import Group
 
 
@@ -49,7 +48,7 @@ def test_the_calls(group):
         here.increment()
     with pytest.raises(coord.QuotaExceeded):
         here.set(bytes((64 << 10) + 1))
-    assert report_of(member(group["a"]))["registers"] == [{"name": "r", "kind": "register", "version": version + 4}]
+    assert member(group["a"]).report.build()["registers"] == [{"name": "r", "kind": "register", "version": version + 4}]
 
 
 def test_nothing_exists_before_the_first_register():
@@ -233,7 +232,7 @@ def test_a_minority_keeps_its_branch_and_says_so(group):
     cut_off_after_the_votes()
     tx.commit()
     assert [one.id for one in group.wait_until(b.transactions.blocked)] == [tx.id]
-    assert [one["state"] for one in report_of(member(b))["transactions"]] == ["blocked"]
+    assert [one["state"] for one in member(b).report.build()["transactions"]] == ["blocked"]
     assert databases[1].prepared and not databases[1].rows
     group.heal()
     group.wait_until(lambda: databases[1].rows)

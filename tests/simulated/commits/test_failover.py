@@ -11,7 +11,6 @@ from coord._consensus.machine import outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.base import FORMAT_ID
-from coord._member.report import report_of
 from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
@@ -81,7 +80,7 @@ def test_a_branch_that_reappears_after_the_retention_is_reported_until_it_is_fin
     assert group["b"].transactions.resolve(tx.id).state == "in doubt"
     [status] = group["c"].transactions.in_doubt()
     assert (status.id, status.state, status.pending, status.age > 0) == (tx.id, "in doubt", ("db@1",), True)
-    assert [row["state"] for row in report_of(caller_of(group["c"]).loop.engine)["transactions"]] == ["in doubt"]
+    assert [row["state"] for row in caller_of(group["c"]).loop.engine.report.build()["transactions"]] == ["in doubt"]
     logs.flush(60)
     assert caplog.text.count(f"outcome of transaction {tx.id} is unknown") == 1
     [xid] = database.prepared

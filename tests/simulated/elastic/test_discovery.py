@@ -383,7 +383,7 @@ def test_former_members_are_no_longer_dialed():
     sim.wait_until_settled()
     sim.run(31)
     for pod in pods[2:]:
-        assert set(pod.replica.peers()) == {other.member for other in pods[2:] if other is not pod}
+        assert set(pod.replica.joining.peers()) == {other.member for other in pods[2:] if other is not pod}
 
 
 # Two groups.

@@ -9,7 +9,6 @@ import pytest
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._member.metric_values import metric_values_of
-from coord._member.report import report_of
 from coord._platform import logs
 from elastic.simulation import ElasticSimulation, Pod
 
@@ -56,10 +55,10 @@ def test_members_and_spares_report_their_roles():
     expected = {"voters": 3, "voters_wanted": 3, "learners": 4, "spares": 2, "spare": 0, "recoveries": 0}
     assert expected.items() <= metrics(leader).items()
     assert [metrics(pod)["spare"] for pod in spares] == [1, 1]
-    assert report_of(leader.replica)["elastic"]["spares"] == sorted(pod.member for pod in spares)
-    assert report_of(spares[0].replica)["elastic"]["waiting_for"]
+    assert leader.replica.report.build()["elastic"]["spares"] == sorted(pod.member for pod in spares)
+    assert spares[0].replica.report.build()["elastic"]["waiting_for"]
     learner = next(pod for pod in sim.running() if pod.ready and pod not in sim.voter_pods())
-    assert "spares" not in metrics(learner) and report_of(learner.replica)["elastic"]["spares"] is None
+    assert "spares" not in metrics(learner) and learner.replica.report.build()["elastic"]["spares"] is None
     assert sim.wall_start <= metrics(learner)["started_empty"] <= started_by, "it joined after the start"
     assert learner.replica.machine.locks.gate.ttl_max == 10 * NANOSECONDS
 

@@ -445,7 +445,7 @@ MUTANTS = {
         test_partial_answers_after_failed_lookups_are_not_trusted_immediately,
     ),
     "members that DNS omits are not probed": (
-        Edit(SurvivorScan, "update", ", *self._replica.peers().values()", ""),
+        Edit(SurvivorScan, "update", ", *self._joining.peers().values()", ""),
         test_a_reachable_member_with_a_leader_prevents_recovery_even_if_dns_omits_it,
     ),
     "a restart forgets the promise": (

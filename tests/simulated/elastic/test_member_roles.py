@@ -242,7 +242,7 @@ def test_removed_members_are_forgotten():
         core.seen,
         core.provisional_senders,
         core.leading.awaited,
-        leader.replica.status.last_contact,
+        leader.replica.last_contact,
     )
     assert max(map(len, tables)) <= 4
 

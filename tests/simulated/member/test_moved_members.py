@@ -79,7 +79,7 @@ def test_referrals_wait_for_their_protocol_version(is_active, monkeypatch):
         group.move(name)
         group.settle()
     [replica] = [process.replica for process in group.alive() if process.name == first.upper()]
-    assert (replica.peers()[second] == address_of(second.upper())) == is_active
+    assert (replica.joining.peers()[second] == address_of(second.upper())) == is_active
 
 
 def test_all_but_one_member_move_together():

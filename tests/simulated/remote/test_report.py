@@ -22,7 +22,7 @@ def group():
 
 
 def report_of(node):
-    return report.report_of(member_of(caller_of(node).running_loop()))
+    return member_of(caller_of(node).running_loop()).report.build()
 
 
 def connected(node):
@@ -47,9 +47,9 @@ def test_a_follower_reports_its_connections(group, monkeypatch):
     assert connected(follower) == {follower.name, leader.name}
     events.take([PeerEvent(UP, other.name)])
     assert connected(follower) == {"a", "b", "c"}
-    moved = replica.peers() | {other.name: "tcp://127.0.0.1:7999"}
-    monkeypatch.setattr(replica, "peers", lambda: moved)
-    replica.connect()
+    moved = replica.joining.peers() | {other.name: "tcp://127.0.0.1:7999"}
+    monkeypatch.setattr(replica.joining, "peers", lambda: moved)
+    replica.joining.connect()
     assert connected(follower) == {follower.name, leader.name}, "the connection led to the old address"
 
 

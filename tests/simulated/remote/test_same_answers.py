@@ -15,7 +15,6 @@ from coord._consensus.raft.roles import PRE_CANDIDATE
 from coord._features.calls.caller import caller_of
 from coord._member.clients import queries as client_queries
 from coord._member.replica import Replica, member_of
-from coord._member.report import report_of
 from coord.testing import Group
 from remote.reads import ReadSimulation
 from remote.simulation import NAMES
@@ -41,10 +40,10 @@ def test_the_status_page_names_roles_as_status_does(group: Group) -> None:
     learner, other = group.followers()[:2]
     group.leader().cluster.demote(learner.name)
     group.wait_converged()
-    assert report_of(replica_of(learner))["role"] == learner.status().role == "learner"
+    assert replica_of(learner).report.build()["role"] == learner.status().role == "learner"
     group.partition([other])
     group.wait_until(lambda: replica_of(other).core.role == PRE_CANDIDATE)
-    assert report_of(replica_of(other))["role"] == other.status().role == "candidate"
+    assert replica_of(other).report.build()["role"] == other.status().role == "candidate"
 
 
 def test_the_lag_is_never_negative(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +68,7 @@ def test_a_member_reports_the_address_that_it_was_started_with() -> None:
     sim.cut([(reader.client.name, name) for name in NAMES if name != "a"])
     assert sim.run_until(lambda: reader.client.remote.connection.member_name == "a", sim.timeline.now + 10)
     assert reader.config._caller.view.query("members").value[0][:2] == ("a", moved)
-    assert report_of(sim.processes["a"].replica)["members"][0]["address"] == moved
+    assert sim.processes["a"].replica.report.build()["members"][0]["address"] == moved
 
 
 def test_lock_ls_shows_when_the_first_slot_of_a_semaphore_is_free(group: Group) -> None:

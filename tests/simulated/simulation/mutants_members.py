@@ -9,7 +9,7 @@ from coord._consensus.wire import peer_codec
 from coord._member import joining
 from coord._member.joining import Joining
 from coord._member.membership_requests import MembershipRequests
-from coord._member.refusals import Refusals
+from coord._member.state import ReplicaState
 from simulation.mutation import (
     bootstrap_expects_all,
     changing_members,
@@ -325,8 +325,8 @@ WHO_IS_LISTENED_TO = [
         "a rejection based on an uncommitted membership stops a member",
         "found here",
         (
-            Refusals,
-            "recipient_of",
+            ReplicaState,
+            "_recipient_of",
             "return ANY if core.history.at(core.commit)[1].has(name, incarnation) else",
             "return",
         ),

@@ -214,7 +214,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a member that hears no leader introduces itself", Joining, "when_due", "self._introduce_at ="),
     ("a member is found elsewhere than before", Joining, "address_of", "return record.address"),
     ("somebody new speaks up for a name that another has", Joining, "introduced", "self._replace_restarted("),
-    ("a sender is answered where it said", Joining, "step", "replica.connect()"),
+    ("a sender is answered where it said", Joining, "step", "self.connect()"),
     ("a restart finds a membership in its log", initial_state, "history_of", "history.append("),
     # Snapshots between members.
     ("a snapshot is offered before there is one", snapshot_transfer, "offer", "progress.become_probe("),

@@ -10,7 +10,7 @@ import pytest
 import coord
 from coord._consensus.raft.progress import REPLICATE
 from coord._consensus.raft.roles import LEADER
-from coord._features.calls.local_view import _membership_timeout_error
+from coord._features.calls.member_view import _membership_timeout_error
 from coord._member.membership_requests import MembershipRequest
 from coord._platform import logs
 from coord._platform.clock import clock

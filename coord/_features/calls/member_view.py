@@ -1,0 +1,110 @@
+"""A member's view of its group: the local copy, and the operations that need Raft or Paxos."""
+
+from __future__ import annotations
+
+from functools import cached_property, partial
+
+from coord._client.view import (
+    Answered,
+    Later,
+    timeout_error,
+)
+from coord._consensus.paxos.operations import UNSENT, RegisterCall
+from coord._features.calls.local_view import LocalView
+from coord._member.membership_requests import MembershipRequest
+from coord._member.replica import Replica, member_of
+from coord._platform.threads import copy_error
+from coord.errors import CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
+
+
+class MemberView(LocalView):
+    """Implements `GroupView` on a member."""
+
+    @cached_property
+    def copy(self) -> Replica:
+        return member_of(self._loop)
+
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        loop = self._loop
+        loop.check()
+        waiter = loop.waiter()
+        call = RegisterCall(kind, key, waiter.done, value, number, deadline)
+
+        def later(until: float) -> Answered | None:
+            if waiter.answer is None:
+                waiter.wait(until - loop.clock())
+            answer: Answered | None = waiter.answer
+            return answer
+
+        try:
+            loop.post(partial(self.copy.registers.add, call))
+            return later(deadline) or ((UNSENT, 0, b"", 0) if call.claim() else waiter.answer), later
+        except BaseException:
+            call.claim()
+            raise
+
+    def leader(self) -> str | None:
+        return self.copy.core.leader
+
+    def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
+        return self.copy.leaders.ago()
+
+    def transfer(self, to: str | None, timeout: float | None) -> None:
+        loop, replica = self._loop, self.copy
+        deadline = self._caller.deadline(loop, timeout)
+        problem = loop.call(lambda: replica.transfer(to), deadline - loop.clock())
+        if problem:
+            raise Unavailable(
+                f"leadership was not handed over: {problem}. The current leader is {replica.core.leader}.",
+                leader=replica.core.leader,
+            )
+        failure = loop.when(replica.handed_over, deadline)
+        if failure is None:
+            failure = "the transfer timed out"
+        if failure:
+            raise Unavailable(f"leadership was not handed over: {failure}", leader=replica.core.leader)
+
+    def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+        loop, membership_requests = self._loop, self.copy.membership_requests
+        deadline = self._caller.deadline(loop, timeout)
+        waiter = loop.waiter()
+        request = MembershipRequest(kind, name, address, learner, force, waiter.done)
+        loop.call(partial(membership_requests.begin, request), deadline - loop.clock())
+        try:
+            answered = waiter.wait(deadline - loop.clock())
+        except BaseException:
+            loop.post(partial(membership_requests.abandon, request))
+            raise
+        if not answered:
+            loop.post(partial(membership_requests.abandon, request))
+            raise _membership_timeout_error(request, self.leader())
+        if waiter.answer is not None:
+            raise copy_error(waiter.answer)
+
+    def no_answer(self, unsent: bool, seconds: float) -> CoordError:
+        replica, name = self.copy, self._caller.name
+        leader = replica.core.leader
+        if unsent and replica.refusals.reason and leader is None:
+            return IdentityError(f"{name!r} is {replica.refusals.reason}")
+        if leader is None:
+            why = f"member {name!r} has no known leader; {replica.status.why_no_leader()}"
+        elif leader == name:
+            why = f"{name!r} is the leader, but no majority of its group has responded"
+        else:
+            why = f"leader {leader!r} has not answered"
+        return timeout_error(unsent, seconds, why, leader)
+
+
+def _membership_timeout_error(request: MembershipRequest, leader: str | None) -> CoordError:
+    """Return the exception for a timed-out membership change. Its type depends on how far the change progressed."""
+    what = f"to {request.kind} {request.name!r}"
+    if not request.sent and not request.reason:
+        return Unavailable(
+            f"The request {what} could not reach a leader in time, so nothing was changed. It is safe to retry."
+        )
+    if request.answered and not request.started:
+        return MembershipError(f"unable {what} before the timeout: {request.reason}; nothing was changed")
+    return OutcomeUnknown(
+        f"the request {what} timed out and may or may not have taken effect. Check members() before retrying.",
+        leader=leader,
+    )

@@ -183,8 +183,8 @@ def test_the_mapped_directories_are_imported_through_coord() -> None:
     assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
 
 
-#: The components of `Replica` and `Machine` may name their owner in annotations, within its package.
-OWNERS = {"coord._member.replica", "coord._consensus.machine.state_machine"}
+#: The components of `Machine` may name their owner in annotations, within its package.
+OWNERS = {"coord._consensus.machine.state_machine"}
 
 
 def test_imports_make_no_circle() -> None:

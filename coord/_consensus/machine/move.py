@@ -6,20 +6,17 @@ must be moved can change, so movers can copy the data at any time, even concurre
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
 from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.machine.lock_commands import empty_queues
 from coord._consensus.machine.replies import Reply
-from coord._consensus.machine.sessions import ENDING, SessionRecord
+from coord._consensus.machine.sessions import ENDING
+from coord._consensus.machine.shared_state import SharedState
 from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import UNDECIDED
-
-if TYPE_CHECKING:
-    from coord._consensus.machine.state_machine import Machine
 
 #: The commands that existing holds, sessions and two-phase commits need in order to finish.
 _WINDING_UP = frozenset(
@@ -63,7 +60,7 @@ class MoveProgress(NamedTuple):
     transactions: int
 
 
-def step(state: Machine, sessions: Mapping[int, SessionRecord], move: Move, index: int, command: Command) -> Move:
+def step(state: SharedState, move: Move, index: int, command: Command) -> Move:
     """Apply a `commands.move` command and return the new state of the move."""
     attempt, before, after, to, claim = command[fields.ARGUMENTS :]
     if (attempt, before) != (move.attempt, move.stage):
@@ -71,18 +68,18 @@ def step(state: Machine, sessions: Mapping[int, SessionRecord], move: Move, inde
     if after == OPEN:
         return move._replace(attempt=attempt + 1, stage=OPEN)
     if (before, after) == (OPEN, CLOSED):
-        empty_queues(state.locks, sessions, index, state.time)
+        empty_queues(state.locks, state.sessions, index, state.time)
         return Move(attempt, CLOSED, to, claim)
     if (before, after, claim) == (CLOSED, HANDED_OVER, move.claim) and _may_hand_over(state):
         return move._replace(stage=HANDED_OVER)
     return move
 
 
-def reply(state: Machine, move: Move, index: int, roster_epoch: int) -> Reply:
+def reply(state: SharedState, move: Move, index: int, roster_epoch: int) -> Reply:
     return replies.OK, index, 0, *MoveProgress(*move, state.locks.epoch, state.time, roster_epoch, *_awaited(state))
 
 
-def is_refused(state: Machine, command: Command) -> bool:
+def is_refused(state: SharedState, command: Command) -> bool:
     """Return whether this session command must be rejected while the group is closed for a migration to etcd."""
     kind = command[0]
     if kind == commands.COMMIT:
@@ -100,7 +97,7 @@ def is_refused(state: Machine, command: Command) -> bool:
     return not (keys and all(key.startswith(allowed) for key in keys))
 
 
-def _may_hand_over(state: Machine) -> bool:
+def _may_hand_over(state: SharedState) -> bool:
     """Return whether all locks have been released and all transactions have finished.
 
     Transaction records without an owner are ignored, because recovery can report a branch during the copy and such a
@@ -110,5 +107,5 @@ def _may_hand_over(state: Machine) -> bool:
     return not state.locks.records() and not any(record.unfinished and record.owner for record in records)
 
 
-def _awaited(state: Machine) -> tuple[int, int]:
+def _awaited(state: SharedState) -> tuple[int, int]:
     return len(state.locks.records()), sum(record.unfinished for record in state.transactions.records.values())

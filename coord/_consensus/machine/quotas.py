@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
@@ -14,9 +13,7 @@ from coord._consensus.machine.job_usage import JobUsage
 from coord._consensus.machine.records import Write
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import ENDING, SessionRecord, ending_key
-
-if TYPE_CHECKING:
-    from coord._consensus.machine.state_machine import Machine
+from coord._consensus.machine.shared_state import SharedState
 
 #: From this protocol version on, a full group accepts writes that do not grow the state, requests to end a session, and
 #: the sessions of members. The request to end a session is deleted together with that session, and the keys of jobs
@@ -33,7 +30,7 @@ _JOB_KEYS_MIN = 64
 _KEYS_PER_JOB = 4
 
 
-def session_refusal(state: Machine, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
+def session_refusal(state: SharedState, owner: str, ttl: int, replaces_one: bool) -> Reply | None:
     """Return an error reply if a new session for `owner` would exceed a limit, or else None."""
     # An operator ends sessions through a member, so a member must always be able to open its own session.
     if state.protocol >= FREEING_VERSION and _is_member(owner):
@@ -45,7 +42,7 @@ def session_refusal(state: Machine, owner: str, ttl: int, replaces_one: bool) ->
     return None
 
 
-def lock_refusal(state: Machine, session: SessionRecord, command: Command) -> Reply | None:
+def lock_refusal(state: SharedState, session: SessionRecord, command: Command) -> Reply | None:
     """Return an error reply if a lock command's TTL or its session's TTL exceeds the limit, or else None."""
     if not state.locks.gate.ttl_max:
         return None
@@ -59,7 +56,7 @@ def lock_refusal(state: Machine, session: SessionRecord, command: Command) -> Re
     return None
 
 
-def _ttl_refusal(state: Machine, name: str, ttl: int) -> Reply | None:
+def _ttl_refusal(state: SharedState, name: str, ttl: int) -> Reply | None:
     """Return an error reply if `ttl` is too long, or else None.
 
     Only elastic groups have a limit. There, `ttl` is too long if it exceeds every member's `session_ttl`.
@@ -79,7 +76,7 @@ def _is_member(owner: str) -> bool:
     return "~" not in owner
 
 
-def size_refusal(state: Machine, writes: Sequence[Write]) -> Reply | None:
+def size_refusal(state: SharedState, writes: Sequence[Write]) -> Reply | None:
     """Return an error reply if `writes` would make the config map too large, or else None. `writes` must include a
     put."""
     limits, store = state.limits, state.store
@@ -102,7 +99,7 @@ def size_refusal(state: Machine, writes: Sequence[Write]) -> Reply | None:
     return None
 
 
-def _job_refusal(state: Machine, added: JobUsage) -> Reply | None:
+def _job_refusal(state: SharedState, added: JobUsage) -> Reply | None:
     """Return an error reply if the additional usage `added` would exceed the quota for job keys, or else None.
 
     A job can add a record only while its records use no more than the remaining free space. One job can use half of the
@@ -125,7 +122,7 @@ def _job_refusal(state: Machine, added: JobUsage) -> Reply | None:
     return (replies.QUOTA, "keys", limits.keys) if too_many else None
 
 
-def with_ending_key(state: Machine, session: SessionRecord, deletes: list[Write]) -> list[Write]:
+def with_ending_key(state: SharedState, session: SessionRecord, deletes: list[Write]) -> list[Write]:
     """Return `deletes` plus a delete for the session's ending key, if that key exists.
 
     The ending key is a config key that is written to request the end of `session`. Its delete is inserted in sorted
@@ -140,7 +137,7 @@ def with_ending_key(state: Machine, session: SessionRecord, deletes: list[Write]
     return sorted([*deletes, (key, row, None)])
 
 
-def _ends_live_session(state: Machine, write: Write) -> bool:
+def _ends_live_session(state: SharedState, write: Write) -> bool:
     """Return whether `write` is a request to end a live session. Such a request sets a special config key.
 
     These keys are small, and there is at most one per session.

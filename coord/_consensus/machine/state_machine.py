@@ -7,7 +7,7 @@ of `store` and `locks`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 import msgpack
 
@@ -25,25 +25,17 @@ from coord._consensus.machine import (
 )
 from coord._consensus.machine.cluster_clock import ClusterClock
 from coord._consensus.machine.commands import BadCommand, Command
-from coord._consensus.machine.config_store import ConfigStore, key_bytes
 from coord._consensus.machine.history import BYTES_MAX, REVISIONS_MAX, ChangeHistory
 from coord._consensus.machine.job_usage import JOB_STEM
 from coord._consensus.machine.limits import Limits, read_limits
-from coord._consensus.machine.lock_table import LockEvent, LockTable
+from coord._consensus.machine.lock_table import LockEvent
 from coord._consensus.machine.overwrites import Overwrites
-from coord._consensus.machine.records import CHANGE_OVERHEAD_BYTES, KeyChange, Row, Write, changes_of, make_row
+from coord._consensus.machine.records import CHANGE_OVERHEAD_BYTES, KeyChange, Write, changes_of
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.roster import Roster, read_roster
-from coord._consensus.machine.sessions import (
-    CLOSED,
-    EXPIRED,
-    REPLY_VALUE_BYTES_MAX,
-    SUPERSEDED,
-    SessionRecord,
-    SessionTable,
-)
+from coord._consensus.machine.sessions import CLOSED, EXPIRED, SUPERSEDED, SessionRecord
+from coord._consensus.machine.shared_state import SharedState
 from coord._consensus.machine.state_snapshot import MachineState, StateCapture, read_state
-from coord._consensus.machine.transaction_table import TransactionTable
 
 #: The maximum keys removed per tick, so that a tick never stalls the driver. If more are due, another tick follows.
 TICK_KEYS_MAX = 1000
@@ -58,18 +50,17 @@ _PUT_PREFIX = bytes([0x99, commands.PUT])
 #: The last bytes of a plain put: not ephemeral, no TTL, any revision.
 _PLAIN_PUT_SUFFIX = b"\xc2\x00\xff"
 _unpackb = msgpack.unpackb
-_NO_SESSION = SessionRecord(0, "", 0, 0, 0)
 
 #: (session, sequence, reply): a command's identity and its reply. Sequence 0 is the command that opens the session.
 Outcome = tuple[int, int, Reply]
 
 
-class Machine:
-    """The replicated state.
+class Machine(SharedState):
+    """The replicated state. It passes each command to the module that applies it.
 
     The state is a function of the commands applied so far and their indexes, terms and times. The exceptions are
-    `hash_reports`, `complex_commands`, `history`, `_pending` and the events, which record this member's local
-    observations.
+    `hash_reports`, `complex_commands`, `history`, `pending_changes` and the events, which record this member's
+    local observations.
     """
 
     def __init__(
@@ -84,12 +75,9 @@ class Machine:
         `limits` must be the same on all members, so callers normally omit it and replicate the limits with
         `commands.set_limits`. The history size can differ between members.
         """
+        super().__init__(Limits() if limits is None else limits, ChangeHistory(history_revisions, history_bytes))
         #: The index of the last applied entry. It is updated together with the state, on one thread (pitfall 44).
         self.applied_index = 0
-        #: The cluster protocol version at `applied_index`. The driver sets it from the log, so all members have the
-        #: same version at a given index, and produce the same replies.
-        self.protocol = commands.FIRST_VERSION
-        self.limits = Limits() if limits is None else limits
         #: Index of the entry that set the limits, 0 before the first.
         self.limits_index = 0
         #: The state hash that each member reported, for the last few reported indexes. Not part of the replicated
@@ -98,53 +86,32 @@ class Machine:
         self.hash_report_count = 0
         #: Incremented by everything except plain puts, which affect no session, lock or timer.
         self.complex_commands = 0
-        self.store = ConfigStore()
-        self.locks = LockTable()
-        self.transactions = TransactionTable()
         self.roster = Roster()
         self._set_move(move.NO_MOVE)
-        self._clock = ClusterClock()
-        self._sessions = SessionTable()
-        self.history = ChangeHistory(history_revisions, history_bytes)
-        self._pending: list[tuple[int, Sequence[Write], bool]] = []
 
     # -- queries for the driver
-
-    @property
-    def time(self) -> int:
-        """The current cluster time, in nanoseconds."""
-        return self._clock.now
 
     @property
     def epoch(self) -> int:
         """The prefix of every fencing token. It is 0 until it is first set, and no lock is granted until then."""
         return self.locks.epoch
 
-    @property
-    def sessions(self) -> dict[int, SessionRecord]:
-        """The live sessions by ID. The caller must not modify them."""
-        return self._sessions.live
-
     def has_session(self, session: int) -> bool:
         """Return whether `session` is live."""
-        return session in self._sessions.live
+        return session in self.session_table.live
 
     def session_ttls(self) -> dict[int, tuple[str, int]]:
         """Return the (owner, ttl in nanoseconds) of each live session."""
-        return {session.id: (session.owner, session.ttl) for session in self._sessions.live.values()}
+        return {session.id: (session.owner, session.ttl) for session in self.session_table.live.values()}
 
     def session_of(self, owner: str) -> int:
         """Return the live session of `owner`, or 0 if it has none."""
-        return self._sessions.owners.get(owner, 0)
-
-    def session_opened_at(self, index: int) -> SessionRecord | None:
-        """Return the live session that was opened at log index `index`, or None."""
-        return self._sessions.by_opened.get(index)
+        return self.session_table.owners.get(owner, 0)
 
     def remembered_reply(self, session: int, sequence: int) -> Reply | None:
         """Return a command's cached reply. Return None if the command has not been applied, its reply was acknowledged,
         or its session has ended."""
-        found = self._sessions.live.get(session)
+        found = self.session_table.live.get(session)
         return None if found is None else found.replies.get(sequence)
 
     @property
@@ -173,17 +140,17 @@ class Machine:
     def take_changes(self) -> list[KeyChange]:
         """Return and clear the pending changes, oldest first. Call this in every loop iteration, so that changes do not
         accumulate."""
-        pending, self._pending = self._pending, []
+        pending, self.pending_changes = self.pending_changes, []
         return [change for number, writes, resync in pending for change in changes_of(number, writes, resync)]
 
     def drop_changes(self) -> bool:
         """Discard the pending changes, and return whether there were any."""
-        pending, self._pending = self._pending, []
+        pending, self.pending_changes = self.pending_changes, []
         return bool(pending)
 
     def take_session_events(self) -> list[tuple[int, str]]:
         """Return and clear the pending (session, event) pairs. Call this in every loop iteration."""
-        return self._sessions.take_events()
+        return self.session_table.take_events()
 
     def take_lock_events(self) -> list[LockEvent]:
         """Return and clear the pending lock events, oldest first. Call this in every loop iteration."""
@@ -199,8 +166,8 @@ class Machine:
         """
         assert index == self.applied_index + 1, f"entry {index} does not directly follow {self.applied_index}"
         self.applied_index = index
-        if time > self._clock.now:
-            self._clock.advance(time)
+        if time > self.clock.now:
+            self.clock.advance(time)
         if payload[:2] == _PUT_PREFIX and len(payload) <= self._plain_bytes:
             outcome = self._put_plain(index, payload)
             if outcome is not None:
@@ -214,7 +181,7 @@ class Machine:
         """
         index, overwrites = self.applied_index, None
         for term, time, payloads in runs:
-            self._clock.advance(time)
+            self.clock.advance(time)
             for payload in payloads:
                 index += 1
                 if payload[:2] == _PUT_PREFIX and len(payload) <= self._plain_bytes:
@@ -249,7 +216,7 @@ class Machine:
         elif operation == commands.TICK:
             self._tick(index)
         elif operation in gate_commands.OPERATIONS:
-            gate_commands.apply(self.locks, self.sessions, index, self._clock.now, command)
+            gate_commands.apply(self.locks, self.sessions, index, self.clock.now, command)
         elif operation == commands.REPORT_HASH:
             self._report_hash(command)
         elif operation == commands.SET_ID_PREFIX:
@@ -266,13 +233,13 @@ class Machine:
         """Skip entries up to `index` that contain no command, such as no-ops and membership changes."""
         assert index >= self.applied_index, f"cannot skip back to index {index} from {self.applied_index}"
         self.applied_index = index
-        self._clock.advance(time)
+        self.clock.advance(time)
 
     def _apply_in_session(self, index: int, command: Command) -> Outcome:
         """Apply a session's command exactly once. A duplicate gets the cached reply, or STALE if the reply was already
         acknowledged (pitfall 51)."""
         operation, id, sequence, low_water = command[: fields.ARGUMENTS]
-        session = self._sessions.live.get(id)
+        session = self.session_table.live.get(id)
         if session is None:
             return id, sequence, replies.ENDED_REPLY
         remembered = session.replies.get(sequence)
@@ -283,21 +250,21 @@ class Machine:
         if low_water > session.low_water:
             session.acknowledge(low_water)
         if operation == commands.MOVE:
-            self._set_move(move.step(self, self.sessions, self.move, index, command))
+            self._set_move(move.step(self, self.move, index, command))
             reply = move.reply(self, self.move, index, self.roster.epoch)
         elif self.move.stage != commands.OPEN and move.is_refused(self, command):
             reply = replies.BAD_COMMAND, replies.MOVES_TO, self.move.to
         elif operation == commands.PUT:
-            reply = self._put(index, session, command)
+            reply = key_commands.put(self, session, index, command)
         elif operation == commands.DELETE:
-            reply = self._delete(index, session, command)
+            reply = key_commands.delete(self, session, index, command)
         elif operation == commands.TRANSACTION:
-            reply = self._transaction(index, session, command)
+            reply = key_commands.transaction(self, session, index, command)
         elif operation == commands.REVOKE:
-            reply = lock_commands.revoke(self.locks, self.sessions, index, self._clock.now, command)
+            reply = lock_commands.revoke(self.locks, self.sessions, index, self.clock.now, command)
         elif operation >= commands.ACQUIRE:
             refusal = quotas.lock_refusal(self, session, command)
-            reply = refusal or lock_commands.apply(self.locks, session, self.limits, index, self._clock.now, command)
+            reply = refusal or lock_commands.apply(self.locks, session, self.limits, index, self.clock.now, command)
         elif operation == commands.RENEW_KEY:
             reply = key_commands.renew(self, session, index, command)
         elif operation == commands.DELETE_PREFIX:
@@ -308,7 +275,7 @@ class Machine:
             assert operation == commands.CLOSE_SESSION, f"no handler for operation {operation}"
             return id, sequence, (replies.OK, index, self._end_session(index, session, CLOSED))
         session.remember(sequence, reply)
-        self._sessions.touch(session)
+        self.session_table.touch(session)
         return id, sequence, reply
 
     def _put_plain(self, index: int, payload: bytes, overwrites: Overwrites | None = None) -> Outcome | None:
@@ -320,7 +287,7 @@ class Machine:
         """
         try:
             _, id, sequence, low_water, key, value, ephemeral, ttl, expected = _unpackb(payload, use_list=False)
-            session = self._sessions.live[id]
+            session = self.session_table.live[id]
             if not (
                 type(id) is type(sequence) is type(low_water) is type(ttl) is type(expected) is int
                 and type(key) is str
@@ -347,21 +314,21 @@ class Machine:
             before = writes[0][1]
             size = CHANGE_OVERHEAD_BYTES + len(key) + len(value)
             self.history.add(index, writes, size if before is None else size + len(before[fields.ROW_VALUE]))
-            self._pending.append((index, writes, False))
+            self.pending_changes.append((index, writes, False))
         elif not overwrites.put(index, key, value):
             return None
         if low_water > session.low_water:
             session.acknowledge(low_water)
         reply = (replies.OK, index, 1)
         session.replies[sequence] = reply
-        self._sessions.touch(session)
+        self.session_table.touch(session)
         return id, sequence, reply
 
     # -- sessions, clock, limits
 
     def _open_session(self, index: int, command: Command) -> Reply:
         _, id, owner, instance, ttl, replaces, gone = command
-        table = self._sessions
+        table = self.session_table
         session = table.live.get(id)
         if session is not None:
             if (session.owner, session.instance) != (owner, instance):
@@ -381,7 +348,7 @@ class Machine:
 
     def _expire_session(self, index: int, term: int, command: Command) -> None:
         _, id, proposer_term = command
-        session = self._sessions.live.get(id)
+        session = self.session_table.live.get(id)
         if session is not None and proposer_term == term:
             self._end_session(index, session, EXPIRED)
 
@@ -393,23 +360,23 @@ class Machine:
         """
         writes: list[Write] = [(key, self.store.row(key), None) for key in sorted(session.keys)]
         writes = quotas.with_ending_key(self, session, writes)
-        self._commit(index, writes, self.store.sizes_after(writes)[0])
+        key_commands.commit(self, index, writes)
         if session.requests:
             delayed = event == EXPIRED or not gone
-            self.locks.end_session(session.id, session.requests.items(), delayed, index, self._clock.now)
+            self.locks.end_session(session.id, session.requests.items(), delayed, index, self.clock.now)
             session.requests.clear()
-        self._sessions.end(session, index, event)
+        self.session_table.end(session, index, event)
         transaction_commands.session_ended(self, session)
         return len(writes)
 
     def _tick(self, index: int) -> None:
-        due = self.store.take_due(self._clock.now, TICK_KEYS_MAX)
+        due = self.store.take_due(self.clock.now, TICK_KEYS_MAX)
         writes: list[Write] = [(key, self.store.row(key), None) for key in due]
-        self._commit(index, writes, self.store.sizes_after(writes)[0])
-        self.locks.tick(index, self._clock.now, TICK_LOCKS_MAX)
-        expired = self.locks.expire(index, self._clock.now, TICK_LOCKS_MAX)
-        for session, request in expired + self.locks.end_recalls(index, self._clock.now, TICK_LOCKS_MAX):
-            del self._sessions.live[session].requests[request]
+        key_commands.commit(self, index, writes)
+        self.locks.tick(index, self.clock.now, TICK_LOCKS_MAX)
+        expired = self.locks.expire(index, self.clock.now, TICK_LOCKS_MAX)
+        for session, request in expired + self.locks.end_recalls(index, self.clock.now, TICK_LOCKS_MAX):
+            del self.session_table.live[session].requests[request]
 
     def _report_hash(self, command: Command) -> None:
         _, owner, index, state_hash = command
@@ -431,153 +398,15 @@ class Machine:
         #: check.
         self._plain_bytes = commands.HARMLESS_BYTES if now.stage == commands.OPEN else 0
 
-    # -- config writes
-
-    def _put(self, index: int, session: SessionRecord, command: Command) -> Reply:
-        _, _, _, _, key, value, ephemeral, ttl, expected = command
-        if self.transactions.intent_bytes and (held := self.transactions.find_conflict((), [key])):
-            return replies.DENIED, *held
-        before = self.store.row(key)
-        if expected != commands.ANY and _revision(before) != expected:
-            return self._conflict(session, key, before)
-        write = self._plan_put(index, session, key, before, value, ephemeral, ttl)
-        return self._write(index, session, [write])
-
-    def _delete(self, index: int, session: SessionRecord, command: Command) -> Reply:
-        _, _, _, _, key, expected = command
-        if self.transactions.intent_bytes and (held := self.transactions.find_conflict((), [key])):
-            return replies.DENIED, *held
-        before = self.store.row(key)
-        if expected != commands.ANY and _revision(before) != expected:
-            return self._conflict(session, key, before)
-        return self._write(index, session, [] if before is None else [(key, before, None)])
-
-    def _transaction(self, index: int, session: SessionRecord, command: Command) -> Reply:
-        _, _, _, _, compares, operations = command
-        writes = self.plan(index, session, compares, operations)
-        return self._write(index, session, writes) if isinstance(writes, list) else writes
-
-    def plan(
-        self, index: int, session: SessionRecord, compares: Sequence[Command], operations: Sequence[Command]
-    ) -> Reply | list[Write]:
-        """Return the writes that a transaction would make, or an error reply if the transaction is rejected."""
-        table = self.transactions
-        if table.intent_bytes and (
-            held := table.find_conflict(compares, [operation[fields.KEY] for operation in operations])
-        ):
-            return replies.DENIED, *held
-        for compare in compares:
-            if compare[0] == commands.COMPARE_HOLD:
-                if not self.locks.is_held(*compare[1:]):
-                    return replies.HOLD_GONE, compare[fields.KEY]
-                continue
-            key = compare[fields.KEY]
-            if compare[0] == commands.COMPARE_EMPTY:
-                first = self.store.first_with(key)
-                if first is not None:
-                    return self._conflict(session, first, self.store.row(first))
-                continue
-            before = self.store.row(key)
-            holds = key_commands.satisfies(before, compare)
-            if not holds:
-                return self._conflict(session, key, before)
-        writes: list[Write] = []
-        size = 0
-        for operation in operations:
-            key = operation[fields.KEY]
-            before = self.store.row(key)
-            size += key_bytes(key)
-            if operation[0] == commands.PUT:
-                _, _, value, ephemeral, ttl = operation
-                size += len(value)
-                writes.append(self._plan_put(index, session, key, before, value, ephemeral, ttl))
-            elif before is not None:
-                writes.append((key, before, None))
-        if size > self.limits.transaction_bytes:
-            return replies.QUOTA, "transaction_bytes", self.limits.transaction_bytes
-        return writes
-
-    def apply_operations(self, index: int, session: SessionRecord | None, operations: Sequence[Command]) -> None:
-        """Apply the `operations` of a committed transaction, without checking limits.
-
-        Pass None for `session` if the session has ended. Ephemeral puts are then applied as deletes.
-        """
-        writes: list[Write] = []
-        for operation in operations:
-            kind, key, *put = operation
-            before = self.store.row(key)
-            if kind == commands.PUT and (session is not None or not operation[fields.PUT_EPHEMERAL]):
-                writes.append(self._plan_put(index, session or _NO_SESSION, key, before, *put))
-            elif before is not None:
-                writes.append((key, before, None))
-        self._commit(index, writes, self.store.sizes_after(writes)[0])
-
-    def _plan_put(
-        self, index: int, session: SessionRecord, key: str, before: Row | None, value: bytes, ephemeral: bool, ttl: int
-    ) -> Write:
-        """Return the write for a put. An ephemeral key keeps its owning session until it is deleted, even after a plain
-        put. Every put replaces or clears the key's TTL."""
-        owner = session.id if ephemeral else 0 if before is None else before[fields.ROW_SESSION]
-        expires_at = self._clock.after(ttl) if ttl else 0
-        return key, before, make_row(key.encode(), value, index, before, owner, expires_at)
-
-    def _write(self, index: int, session: SessionRecord, writes: list[Write]) -> Reply:
-        """Validate `writes` and apply them atomically. Return the reply, which is an error if the writes are
-        rejected."""
-        if (refusal := self.refusal(session, writes)) is not None:
-            return refusal
-        self._commit(index, writes, self.store.sizes_after(writes)[0])
-        return replies.OK, index, len(writes)
-
-    def refusal(self, session: SessionRecord, writes: list[Write]) -> Reply | None:
-        """Return an error reply if `writes` would exceed a limit or overwrite another session's ephemeral key, or else
-        None."""
-        puts = False
-        for key, before, after in writes:
-            if after is None:
-                continue
-            puts = True
-            if before is not None and before[fields.ROW_SESSION] and before[fields.ROW_SESSION] != session.id:
-                return replies.OWNED_BY_OTHER, key, before[fields.ROW_SESSION]
-            if len(after[fields.ROW_VALUE]) > self.limits.value_bytes:
-                return replies.QUOTA, "value_bytes", self.limits.value_bytes
-        return quotas.size_refusal(self, writes) if puts else None
-
-    def _commit(self, index: int, writes: Sequence[Write], size: int) -> None:
-        """Apply validated `writes`. An empty list creates no revision and no event."""
-        if not writes:
-            return
-        self.store.commit(index, writes, size)
-        for key, before, after in writes:
-            owned_before = 0 if before is None else before[fields.ROW_SESSION]
-            owned_after = 0 if after is None else after[fields.ROW_SESSION]
-            if owned_before != owned_after:
-                if owned_before:
-                    self._sessions.live[owned_before].keys.discard(key)
-                if owned_after:
-                    self._sessions.live[owned_after].keys.add(key)
-        self.history.append(index, writes)
-        self._pending.append((index, writes, False))
-
-    def _conflict(self, session: SessionRecord, key: str, current: Row | None) -> Reply:
-        """Return the reply to a failed comparison. The current value is omitted if the session's cached replies are too
-        large."""
-        if current is None:
-            return replies.CONFLICT, key, None
-        value, *rest = current[:6]
-        if session.reply_value_bytes + len(value) > REPLY_VALUE_BYTES_MAX:
-            return replies.CONFLICT, key, (None, *rest)
-        return replies.CONFLICT, key, (value, *rest)
-
     # -- snapshots
 
     def _state(self) -> MachineState:
         return MachineState(
             self.applied_index,
-            self._clock.now,
+            self.clock.now,
             self.limits,
             self.limits_index,
-            self._sessions,
+            self.session_table,
             self.store,
             self.locks,
             self.transactions,
@@ -611,12 +440,12 @@ class Machine:
                 f"The snapshot at index {state.index} is older than the state at index {self.applied_index}, so "
                 "watches and readers would go back in time. Restore it into a new state machine instead."
             )
-        self._pending.extend((number, writes, True) for number, writes in self.store.differences(state.store))
+        self.pending_changes.extend((number, writes, True) for number, writes in self.store.differences(state.store))
         self.complex_commands += 1
-        state.sessions.follow(self._sessions)
+        state.sessions.follow(self.session_table)
         self.history.reset(max(self.store.revision, state.store.revision))
-        self._sessions = state.sessions
-        self._clock = ClusterClock(state.time)
+        self.session_table = state.sessions
+        self.clock = ClusterClock(state.time)
         self.limits, self.limits_index = state.limits, state.limits_index
         self.applied_index = state.index
         self.store.become(state.store)
@@ -628,8 +457,3 @@ class Machine:
 def is_plain_put(payload: bytes) -> bool:
     """Return whether `payload` looks like an unconditional put. Almost every such put creates a revision."""
     return payload.startswith(_PUT_PREFIX) and payload.endswith(_PLAIN_PUT_SUFFIX)
-
-
-def _revision(row: Row | None) -> int:
-    """Return a row's revision for use in comparisons, or ABSENT if the key does not exist."""
-    return commands.ABSENT if row is None else row[fields.ROW_REVISION]

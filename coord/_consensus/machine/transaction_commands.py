@@ -4,12 +4,12 @@ that decision."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-from coord._consensus.machine import commands, fields, replies
+from coord._consensus.machine import commands, fields, key_commands, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
+from coord._consensus.machine.shared_state import SharedState
 from coord._consensus.machine.transaction_table import (
     ABORTED,
     COMMITTED,
@@ -23,15 +23,12 @@ from coord._consensus.machine.transaction_table import (
     numbers_in,
 )
 
-if TYPE_CHECKING:
-    from coord._consensus.machine.state_machine import Machine
-
 _FULL: Reply = (replies.QUOTA, "transactions", RECORDS_MAX)
 #: From this protocol version on, commits outlive their records, and an abort can wait for its branches.
 _OUTCOMES_SINCE = commands.SINCE[commands.REPORT_BRANCH]
 
 
-def apply(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
+def apply(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply:
     """Apply a two-phase commit command from `session`. The command must not be a duplicate or stale."""
     if command[0] == commands.ACKNOWLEDGE:
         return _acknowledge(state, session, index, command)
@@ -40,13 +37,13 @@ def apply(state: Machine, session: SessionRecord, index: int, command: Command) 
     return _commit(state, session, index, command) if command[0] == commands.COMMIT else _resolve(state, index, command)
 
 
-def is_open(state: Machine, id: str) -> bool:
+def is_open(state: SharedState, id: str) -> bool:
     """Return whether the transaction coordinator may still be working on transaction `id`."""
     opened, number = numbers_in(id)
     return state.session_opened_at(opened) is not None and not state.transactions.has_closed(opened, number)
 
 
-def decision_of(state: Machine, id: str) -> Decision:
+def decision_of(state: SharedState, id: str) -> Decision:
     """Return the transaction's record. If none is stored, return a synthetic record with the inferred state."""
     table = state.transactions
     if id in table.records:
@@ -60,7 +57,7 @@ def decision_of(state: Machine, id: str) -> Decision:
     return Decision(id, IN_DOUBT if evicted else FORGOTTEN)
 
 
-def session_ended(state: Machine, session: SessionRecord) -> None:
+def session_ended(state: SharedState, session: SessionRecord) -> None:
     """Update the transactions of a session that has ended. Its undecided transactions can no longer commit.
 
     The session's intents are kept, because a database may have committed them.
@@ -70,7 +67,7 @@ def session_ended(state: Machine, session: SessionRecord) -> None:
     _forget(state, state.transactions.of_session(session.opened))
 
 
-def _commit(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
+def _commit(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, compares, operations, id, branches, marker = command
     table, found = state.transactions, decision_of(state, id)
     if found.state != UNDECIDED:
@@ -79,10 +76,10 @@ def _commit(state: Machine, session: SessionRecord, index: int, command: Command
         return replies.BAD_COMMAND, "the transaction of another session"
     if len(table.records) >= RECORDS_MAX:
         return _FULL
-    writes = state.plan(index, session, compares, operations)
+    writes = key_commands.plan(state, index, session, compares, operations)
     if not isinstance(writes, list):
         return writes
-    if (refusal := state.refusal(session, writes)) is not None:
+    if (refusal := key_commands.refusal(state, session, writes)) is not None:
         return refusal
     holds = [
         state.locks.hold(one[fields.HOLD_SESSION], one[fields.HOLD_REQUEST])
@@ -109,12 +106,12 @@ def _commit(state: Machine, session: SessionRecord, index: int, command: Command
             return replies.QUOTA, "state_bytes", state.limits.state_bytes
         record = record._replace(state=INTENT, revision=0, compares=compares, operations=operations)
     else:
-        state.apply_operations(index, session, operations)
+        key_commands.apply_operations(state, index, session, operations)
     state.locks.pin(id, pins)
     return _keep(state, index, record)
 
 
-def _resolve(state: Machine, index: int, command: Command) -> Reply:
+def _resolve(state: SharedState, index: int, command: Command) -> Reply:
     _, _, _, _, id, witness, committed = command
     record = decision_of(state, id)
     session = state.session_opened_at(numbers_in(id)[0])
@@ -131,11 +128,11 @@ def _resolve(state: Machine, index: int, command: Command) -> Reply:
         return _reply(record)
     if not committed:
         return _keep(state, index, decided._replace(state=ABORTED, pending=()))
-    state.apply_operations(index, session, record.operations)
+    key_commands.apply_operations(state, index, session, record.operations)
     return _keep(state, index, decided._replace(state=COMMITTED, revision=index))
 
 
-def _acknowledge(state: Machine, session: SessionRecord, index: int, command: Command) -> Reply:
+def _acknowledge(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply:
     _, _, _, _, finished, opened, ceiling, exceptions = command
     table = state.transactions
     for id, branch in finished:
@@ -148,7 +145,7 @@ def _acknowledge(state: Machine, session: SessionRecord, index: int, command: Co
     return replies.OK, index, 0
 
 
-def _report_branch(state: Machine, index: int, command: Command) -> Reply:
+def _report_branch(state: SharedState, index: int, command: Command) -> Reply:
     _, _, _, _, id, branch, age = command
     table, record = state.transactions, decision_of(state, id)
     if id not in table.records and record.state != COMMITTED:
@@ -165,7 +162,7 @@ def _report_branch(state: Machine, index: int, command: Command) -> Reply:
     return _keep(state, index, record._replace(pending=(*record.pending, branch)))
 
 
-def _keep(state: Machine, index: int, record: Decision) -> Reply:
+def _keep(state: SharedState, index: int, record: Decision) -> Reply:
     """Store a transaction record. If the transaction has finished, unpin its locks, so that the next holder sees all of
     its writes."""
     if record.pins and not record.unfinished:
@@ -176,7 +173,7 @@ def _keep(state: Machine, index: int, record: Decision) -> Reply:
     return _reply(record)
 
 
-def _forget(state: Machine, ids: Sequence[str]) -> None:
+def _forget(state: SharedState, ids: Sequence[str]) -> None:
     """Remove the records of the finished transactions in `ids`.
 
     A record is kept if the transaction coordinator may still be working on the transaction.

@@ -183,16 +183,9 @@ def test_the_mapped_directories_are_imported_through_coord() -> None:
     assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
 
 
-#: The components of `Machine` may name their owner in annotations, within its package.
-OWNERS = {"coord._consensus.machine.state_machine"}
-
-
 def test_imports_make_no_circle() -> None:
-    """Imports for annotations count too, except for those of `OWNERS`."""
-    ours = {}
-    for name, path in SOURCES.items():
-        owners = {owner for owner in OWNERS if within(name, owner.rpartition(".")[0])}
-        ours[name] = (imports(path) - owners | imports(path, types_too=False)) & SOURCES.keys()
+    """Imports for annotations count too."""
+    ours = {name: imports(path) & SOURCES.keys() for name, path in SOURCES.items()}
     assert len(list(TopologicalSorter(ours).static_order())) == len(SOURCES)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import coord
 from coord._client.remote import engine
-from coord._consensus.machine import state_machine
+from coord._consensus.machine import key_commands
 from coord._consensus.wire.client_messages import LockUpdate
 from support.waiting import MAX_WAIT, until
 
@@ -111,7 +111,7 @@ def test_a_value_that_is_known_to_have_changed_is_not_read_from_the_cache(node, 
 
 
 def test_the_cache_is_bypassed_after_a_conflict_whose_value_was_fetched(node, client, deliver_updates, monkeypatch):
-    monkeypatch.setattr(state_machine, "REPLY_VALUE_BYTES_MAX", 0)
+    monkeypatch.setattr(key_commands, "REPLY_VALUE_BYTES_MAX", 0)
     node.config["db/k"] = 2
     conflict(client.config)
     assert client.config["db/k"] == 2

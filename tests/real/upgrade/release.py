@@ -36,12 +36,12 @@ def _check_put_reversed(command: Command) -> None:
 _CHECKS[{OPERATION}] = _check_put_reversed
 """
 _APPLY_BEFORE = """        elif operation == commands.PUT:
-            reply = self._put(index, session, command)
+            reply = key_commands.put(self, session, index, command)
 """
 _APPLY = """        elif operation == commands.PUT_REVERSED:
-            reply = self._put(index, session, (*command[:5], command[5][::-1], False, 0, commands.ANY))
+            reply = key_commands.put(self, session, index, (*command[:5], command[5][::-1], False, 0, commands.ANY))
         elif operation == commands.PUT:
-            reply = self._put(index, session, command)
+            reply = key_commands.put(self, session, index, command)
 """
 
 

@@ -7,10 +7,9 @@ from pathlib import Path
 
 from commits.failover import FailoverSimulation
 from commits.simulation import CommitSimulation, Violation, protocol_2
-from coord._consensus.machine import state_snapshot
+from coord._consensus.machine import key_commands, state_snapshot
 from coord._consensus.machine import transaction_commands as rules
 from coord._consensus.machine.outcomes import CommitHistory
-from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_table import TransactionTable
 from coord._features.transactions.commit import Commit
 from coord._features.transactions.ledger import TransactionLedger
@@ -47,8 +46,8 @@ _OF_PROTOCOL_2 = {
     "the lock is released with the decision": Edit(rules, "_keep", "not record.unfinished", "record.state != INTENT"),
     "an intent does not keep the lock": Edit(rules, "_keep", "not record.unfinished", "not record.pending"),
     "one acknowledgement counts for all branches": Edit(rules, "_acknowledge", "one != branch", "False"),
-    "a put ignores intents": Edit(Machine, "_put", "self.transactions.intent_bytes", "False"),
-    "a transaction ignores intents": Edit(Machine, "plan", "table.intent_bytes", "False"),
+    "a put ignores intents": Edit(key_commands, "put", "state.transactions.intent_bytes", "False"),
+    "a transaction ignores intents": Edit(key_commands, "plan", "table.intent_bytes", "False"),
     "closing a number closes all below it": Edit(TransactionTable, "has_closed", " and number not in exceptions", ""),
     "a snapshot loses the pins": Edit(state_snapshot, "_read_decision", "record.id, record.pins", "record.id, ()"),
     "a resolver rolls back without a decision": Edit(

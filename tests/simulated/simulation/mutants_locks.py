@@ -9,7 +9,7 @@ from coord._client.lease import Lease
 from coord._client.lock_cache import LockCache
 from coord._client.lock_requests import LockRequests
 from coord._client.session import OwnSession
-from coord._consensus.machine import lock_commands
+from coord._consensus.machine import key_commands, lock_commands
 from coord._consensus.machine.hold_ttls import HoldTtls
 from coord._consensus.machine.lock_table import LockRecord, LockTable
 from coord._consensus.machine.state_machine import Machine
@@ -253,13 +253,13 @@ TOKENS = [
     mutant(
         "a fenced write does not check the token",
         "rule",
-        (Machine, "plan", "self.locks.is_held(*compare[1:])", "self.locks.hold(*compare[2:4])"),
+        (key_commands, "plan", "state.locks.is_held(*compare[1:])", "state.locks.hold(*compare[2:4])"),
         profile=contended_locks,
     ),
     mutant(
         "a fenced write does not check the lock",
         "rule",
-        (Machine, "plan", "if not self.locks.is_held(*compare[1:]):", "if False:"),
+        (key_commands, "plan", "if not state.locks.is_held(*compare[1:]):", "if False:"),
         profile=contended_locks,
     ),
 ]

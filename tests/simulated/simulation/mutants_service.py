@@ -6,6 +6,7 @@ from coord._client.proposals import Numbering, Outbox, Proposal
 from coord._client.reads import Reads
 from coord._client.session import OwnSession
 from coord._client.watches import Watch
+from coord._consensus.machine import key_commands
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.expiry import Expiry
 from coord._consensus.machine.history import ChangeHistory, Difference
@@ -219,7 +220,7 @@ SESSIONS = [
         "ephemeral keys outlive their session",
         "ZooKeeper ZOOKEEPER-1208",
         (Machine, "_end_session", "for key in sorted(session.keys)", "for key in ()"),
-        (Machine, "_commit", "if owned_before:", "if owned_before in self._sessions.live:"),
+        (key_commands, "commit", "if owned_before:", "if owned_before in state.sessions:"),
         profile=restarts,
     ),
     mutant(
@@ -241,8 +242,8 @@ THE_MACHINE = [
         "compare-and-set does not compare",
         "textbook",
         (
-            Machine,
-            "_put",
+            key_commands,
+            "put",
             "if expected != commands.ANY and",
             "if False and",
         ),
@@ -251,25 +252,26 @@ THE_MACHINE = [
         "a transaction does its first write before it compares",
         "Redis MULTI",
         (
-            Machine,
+            key_commands,
             "plan",
-            "return self._conflict(session, key, before)",
-            "first = operations[0]; row = self.store.row(first[1])\n"
+            "return _conflict(session, key, before)",
+            "first = operations[0]; row = state.store.row(first[1])\n"
             "            if first[0] == commands.PUT and len(operations) > 1:\n"
-            "                self._write(index, session, [self._plan_put(index, session, first[1], row, *first[2:])])\n"
-            "            return self._conflict(session, key, before)",
+            "                write = _plan_put(state, index, session, first[1], row, *first[2:])\n"
+            "                _write(state, index, session, [write])\n"
+            "            return _conflict(session, key, before)",
         ),
     ),
     mutant(
         "a delete of nothing makes a revision",
         "textbook",
-        (Machine, "_commit", "if not writes:\n        return", "pass"),
+        (key_commands, "commit", "if not writes:\n        return", "pass"),
         scenario=a_delete_of_nothing,
     ),
     mutant(
         "a plain put keeps the old time to live",
         "textbook",
-        (Machine, "_plan_put", "if ttl else 0\n", "if ttl else 0 if before is None else before[5]\n"),
+        (key_commands, "_plan_put", "if ttl else 0\n", "if ttl else 0 if before is None else before[5]\n"),
     ),
     mutant(
         "a key that was written again falls due when it first was to",
@@ -290,9 +292,9 @@ THE_MACHINE = [
         "the time to live is counted by each member's own clock",
         "pitfall 52, etcd #12535",
         (
-            Machine,
+            key_commands,
             "_plan_put",
-            "self._clock.after(ttl) if ttl",
+            "state.clock.after(ttl) if ttl",
             '__import__("time").monotonic_ns() + ttl if ttl',
         ),
     ),
@@ -310,7 +312,7 @@ THE_MACHINE = [
     mutant(
         "an installed snapshot does not set the clock",
         "pitfall 44",
-        (Machine, "install", "ClusterClock(state.time)", "ClusterClock(self._clock.now)"),
+        (Machine, "install", "ClusterClock(state.time)", "ClusterClock(self.clock.now)"),
         profile=snapshots,
     ),
 ]

@@ -14,7 +14,7 @@ from coord._client.lock_requests import LockRequests
 from coord._client.proposals import Numbering, Outbox, Proposal
 from coord._client.session import OwnSession
 from coord._client.watches import Watch
-from coord._consensus.machine import lock_commands
+from coord._consensus.machine import key_commands, lock_commands
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.machine.overwrites import Overwrites
@@ -252,7 +252,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a command of a session that is over", Machine, "_apply_in_session", "return id, sequence, replies.ENDED_REPLY"),
     ("an older session gives way", Machine, "_open_session", "self._end_session("),
     ("a silent member's session is ended", Machine, "_expire_session", "self._end_session("),
-    ("an ephemeral key is another's", Machine, "refusal", "return replies.OWNED_BY_OTHER"),
+    ("an ephemeral key is another's", key_commands, "refusal", "return replies.OWNED_BY_OTHER"),
     ("keys fall due", Machine, "_tick", "writes: list"),
     ("a renewal waits for the next heartbeat", LeaderTasks, "_confirm_renewal", "self.deferred_renewals.append("),
     ("a start replays puts without their history", Overwrites, "commit", "self._store.commit("),
@@ -275,7 +275,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a lock is not to be waited for", lock_commands, "_acquire", 'return replies.DENIED, "" if'),
     ("a request is cancelled before it came", lock_commands, "_cancel", "session.remember("),
     ("an exclusive hold becomes a shared one", lock_commands, "_downgrade", "shared = hold._replace("),
-    ("a write is too late: its lock is gone", Machine, "plan", "return replies.HOLD_GONE"),
+    ("a write is too late: its lock is gone", key_commands, "plan", "return replies.HOLD_GONE"),
     ("a request is withdrawn before it was sent", LockRequests, "abandon", "self._finish(request)\n    else"),
     ("a request is given up after it was sent", LockRequests, "abandon", "self._cancel(request)"),
     ("a cancelling in doubt is repeated", LockRequests, "_cancelled", "self._cancel(request)"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from functools import partial
@@ -15,7 +14,7 @@ from coord._backends.settings import Settings, merge, read
 from coord._backends.shared import SharedBackend
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import CallerVar, HasCaller, caller_of
 from coord._features.calls.serving import Serving
 from coord._features.coordinator import Coordinator, backend_of
 from coord._platform import shutdown, variables
@@ -41,7 +40,7 @@ _REPLACES = {
     "data_dir": ("endpoints",),
 }
 
-_chosen: weakref.WeakKeyDictionary[Caller, tuple[Settings, Keys | None]] = weakref.WeakKeyDictionary()
+_CHOSEN: CallerVar[tuple[Settings, Keys | None] | None] = CallerVar(lambda: None, per_run=False)
 
 
 def from_env(
@@ -114,7 +113,7 @@ def from_env(
     caller.serving.explicit = True
     # Not now, because applications often configure logging after they have imported their coordinator.
     caller.at_each_start(partial(_log_deployment, caller.serving, deployment))
-    _chosen[caller] = settings, keys
+    _CHOSEN.set(caller, (settings, keys))
     return here
 
 
@@ -254,7 +253,7 @@ def command_variables(here: HasCaller) -> dict[str, str]:
 
     Raises ConfigurationError for a client whose `keys=` lists the members in code, which no variable can express.
     """
-    if (chosen := _chosen.get(caller_of(here))) is None:
+    if (chosen := _CHOSEN.get(caller_of(here))) is None:
         backend = backend_of(cast(Coordinator, getattr(here, "sync", here)))
         return {"COORD_DATA_DIR": str(backend.config.data_dir)} if isinstance(backend, SharedBackend) else {}
     settings, keys = chosen

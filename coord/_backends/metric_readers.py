@@ -20,6 +20,9 @@ from coord._consensus.wire.schedule_summary import StoredSchedule, read_schedule
 from coord._consensus.wire.timetable import period_key
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
+from coord._features.candidate import ELECTIONS
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.records import NEWEST
 from coord._features.jobs.store import CoordinatorStore
 from coord._member.jobs import job_summaries
@@ -76,8 +79,8 @@ class WorkerReader:
         holds, waiting = engine.requests.snapshot(self._loop.clock())
         declared = []
         if caller is not None:
-            declared += [LOCK + name for name in list(caller.job_names)]
-            declared += [ELECTION + name for name, candidates in caller.elections.copy().items() if candidates]
+            declared += [LOCK + name for name in list(JOB_NAMES.get(caller))]
+            declared += [ELECTION + name for name, candidates in ELECTIONS.get(caller).copy().items() if candidates]
         return MetricsReading(self._sample(), holds, waiting, declared, session=engine.lease.session)
 
     def _sample(self) -> Sample:
@@ -127,9 +130,9 @@ class ClientReader(WorkerReader):
             # Another process may have resumed a job.
             self._reload_at = self._loop.clock() + _RELOAD_SECONDS
             self._loaded -= active_pauses(list(self._pauses.values()), self._loop.wall_clock()).keys()
-        if self._loaded.issuperset(list(caller.job_names)):
+        if self._loaded.issuperset(list(JOB_NAMES.get(caller))):
             return
-        for name in set(caller.job_names) - self._loaded:
+        for name in set(JOB_NAMES.get(caller)) - self._loaded:
             self._loaded.add(name)
             self._load_later(caller, name)
 
@@ -137,7 +140,7 @@ class ClientReader(WorkerReader):
         """Read the keys of each schedule whose start time has passed, at growing intervals until its run is done."""
         now, awaited = self._loop.wall_clock(), {}
         for path, schedule in self._schedules.copy().items():
-            if (declared := caller.schedules.get(schedule.name)) is None or declared.path != path:
+            if (declared := DECLARED.get(caller).get(schedule.name)) is None or declared.path != path:
                 del self._schedules[path]  # it was withdrawn or replaced
                 continue
             before, at = self._awaited.get(path, (schedule, 0.0))

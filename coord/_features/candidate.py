@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from coord._client.lease import JEOPARDY
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
@@ -60,7 +60,7 @@ _LOG_FLUSH_SECONDS = 1.0
 #: The maximum duration of one wait in seconds, and the value that means no limit.
 _WAIT_SECONDS_MAX, FOREVER = 1e6, float("inf")
 
-#: Guards the `elections` of every `Caller`.
+#: Guards `ELECTIONS`.
 registering = forks.ForkGuard()
 
 
@@ -70,6 +70,10 @@ class ElectionHandle(Protocol):
     name: str
     priority: int
     failures: int
+
+
+#: The handles that are campaigning or leading, by election name.
+ELECTIONS: CallerVar[dict[str, list[ElectionHandle]]] = CallerVar(dict, per_run=True)
 
 
 class Candidate:
@@ -91,7 +95,7 @@ class Candidate:
         lock_delay: float | None,
         ttl: float | None,
     ) -> None:
-        """Create a candidate. While the candidate campaigns or leads, `handle` is listed in `caller.elections`."""
+        """Create a candidate. While the candidate campaigns or leads, `handle` is listed in `ELECTIONS`."""
         self.name = handle.name
         self._handle = handle
         self._caller = caller
@@ -173,7 +177,7 @@ class Candidate:
     def want(self) -> None:
         self.wanted = True
         with registering.lock:
-            handles = self._caller.elections.setdefault(self.name, [])
+            handles = ELECTIONS.get(self._caller).setdefault(self.name, [])
             if self._handle not in handles:
                 handles.append(self._handle)
 
@@ -452,7 +456,7 @@ class Candidate:
             loop.later(BRIEF_WAIT_SECONDS, partial(self._run_locked, self._advance, timeout=0))
             return
         try:
-            elections = self._caller.elections
+            elections = ELECTIONS.get(self._caller)
             handles = elections.get(self.name, [])
             if self._handle in handles:
                 handles.remove(self._handle)

@@ -16,6 +16,7 @@ from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.candidate import (
     CLOSED,
+    ELECTIONS,
     FOREVER,
     RESIGNED,
     Candidate,
@@ -443,8 +444,8 @@ def leader_only(
         nonlocal first
         caller.start_if_waiting()
         with registering.lock:
-            known = caller.elections.get(own.name)
-            handles = list(known or ())
+            known = ELECTIONS.get(caller).get(own.name)
+            handles = [handle for handle in known or () if isinstance(handle, Election)]
         if known is None:
             own.volunteer()
             handles = [own]
@@ -489,7 +490,8 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
     """Implement `Coordinator.on_leader`. A coordinator's functions share one candidate, and are called in order."""
     check_sync(fn, "on_leader")
     with registering.lock:
-        handles = [handle for handle in caller.elections.get(ON_LEADER, ()) if isinstance(handle, _OnLeaderElection)]
+        known = ELECTIONS.get(caller).get(ON_LEADER, ())
+        handles = [handle for handle in known if isinstance(handle, _OnLeaderElection)]
     election = handles[0] if handles else _OnLeaderElection(caller, ON_LEADER)
     # The first function may have won the election before the module has declared the second.
     election._candidate.add_elected_hook(fn, in_this_term=True)
@@ -514,5 +516,5 @@ def is_campaigning(election: Election) -> bool:
 def begin_close_all(caller: Caller) -> list[tuple[Candidate, Term | None]]:
     """Close the candidates without waiting for its work. Returns the candidates with their terms."""
     with registering.lock:
-        elections = [election for handles in caller.elections.values() for election in handles]
-    return [election._begin_close() for election in elections]
+        elections = [election for handles in ELECTIONS.get(caller).values() for election in handles]
+    return [election._begin_close() for election in elections if isinstance(election, Election)]

@@ -3,31 +3,34 @@
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING
 
 from coord._consensus.wire.job_summary import LOCK
+from coord._features.calls.caller import Caller, CallerVar
+from coord._features.candidate import Candidate
 from coord._features.election import begin_close_all
+from coord._features.election_term import Term
+from coord._features.jobs.timer import TIMER
+from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS
-
-if TYPE_CHECKING:
-    from coord._features.calls.caller import Caller
 
 _log = Log("coord.jobs")
 
 #: Seconds for closing after the work has used up an explicit timeout. A member needs them to leave its group.
 _CLOSE_SECONDS = 1.0
+#: The candidates that were closed for the stop, each with its term.
+_CLOSING: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
 
 
 def begin_finishing(caller: Caller) -> None:
     """Set `stopping` for all leader hooks and shard functions, and reject new runs. Idempotent, and does not block."""
     with caller.jobs.condition:
         caller.jobs.stopping = True
-    if caller.schedule_timer is not None:
-        caller.schedule_timer.begin_close()
-    for worker in caller.shard_workers[:]:
+    if (timer := TIMER.get(caller)) is not None:
+        timer.begin_close()
+    for worker in WORKERS.get(caller)[:]:
         worker.begin_close()
-    caller.jobs.closing += begin_close_all(caller)
+    _CLOSING.get(caller).extend(begin_close_all(caller))
 
 
 def finish(caller: Caller, timeout: float) -> bool:
@@ -36,14 +39,14 @@ def finish(caller: Caller, timeout: float) -> bool:
     Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
     lock must then be kept. Once a wait has timed out, later calls return False immediately.
     """
-    loop, jobs = caller.running_loop(), caller.jobs
+    loop, jobs, closing = caller.running_loop(), caller.jobs, _CLOSING.get(caller)
     if jobs.timed_out:
         return False
     deadline, finished = loop.clock() + timeout, True
     begin_finishing(caller)
-    for candidate, term in dict(jobs.closing).items():
+    for candidate, term in dict(closing).items():
         finished &= candidate.has_stopped(term, deadline - loop.clock())
-    for worker in caller.shard_workers[:]:
+    for worker in WORKERS.get(caller)[:]:
         finished &= worker.wait_stopped(deadline)
     with jobs.condition:
         if jobs.threads and threading.get_ident() not in jobs.threads.values():
@@ -55,8 +58,8 @@ def finish(caller: Caller, timeout: float) -> bool:
                     *(loop.name, round(timeout, 1), ", ".join(names)),
                 )
         finished &= not jobs.threads
-    if caller.schedule_timer is not None:
-        caller.schedule_timer.await_withdrawals(deadline)
+    if (timer := TIMER.get(caller)) is not None:
+        timer.await_withdrawals(deadline)
     jobs.timed_out = not finished and loop.clock() >= deadline
     return finished
 

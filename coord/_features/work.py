@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar
 
 from coord._features.callables import signature_of
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.held_work import NotStarted
 from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
@@ -31,6 +31,8 @@ class Work:
 
 
 Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
+#: The wrappers of background work, outermost first.
+_WRAPPERS: CallerVar[list[Callable[[Work], AbstractContextManager[object]]]] = CallerVar(list, per_run=False)
 
 _REMEDY = (
     "Pass a function that takes a coord.Work and returns a synchronous context manager, such as a generator function "
@@ -38,12 +40,12 @@ _REMEDY = (
 )
 
 
-def add_wrapper(caller: Caller, wrapper: Callable[[Work], object]) -> None:
+def add_wrapper(caller: Caller, wrapper: Callable[[Work], AbstractContextManager[object]]) -> None:
     """Implement `Coordinator.wrap_work`."""
     if problem := _problem_of(wrapper):
         raise TypeError(f"wrap_work cannot use {wrapper!r}, because {problem}. {_REMEDY}")
-    if wrapper not in caller.work_wrappers:
-        caller.work_wrappers.append(wrapper)
+    if wrapper not in _WRAPPERS.get(caller):
+        _WRAPPERS.get(caller).append(wrapper)
 
 
 def _problem_of(wrapper: Any) -> str:
@@ -88,7 +90,7 @@ class WorkCall:
         report: logs an exception of the function or a wrapper. It is called once for each exception, before the
             surrounding wrappers exit.
         """
-        self._wrappers, self._work, self._check, self._report = tuple(caller.work_wrappers), work, check, report
+        self._wrappers, self._work, self._check, self._report = tuple(_WRAPPERS.get(caller)), work, check, report
         self._reported: BaseException | None = None
 
     def run_hook(self, hook: Callable[..., object], what: str, leadership: object, *arguments: object) -> None:

@@ -11,6 +11,7 @@ from coord._backends.host import attach_address
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._features.jobs.controls import RUN_TRIGGERED
 from coord._platform.logs import Log
 from coord.aio import coordinator as aio
 from coord.node import Node
@@ -60,7 +61,8 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     set_backend(handle, client)
     background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
     caller.runs_schedules, caller.runs_recovery, caller.serving.always = False, False, True
-    triggered, caller.run_triggered = caller.run_triggered, run_triggered
+    triggered = RUN_TRIGGERED.get(caller)
+    RUN_TRIGGERED.set(caller, run_triggered)
     try:
         yield
     finally:
@@ -69,5 +71,5 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
         caller.rename(name, owner)
         caller.starter = starter
         caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
-        caller.run_triggered = triggered
+        RUN_TRIGGERED.set(caller, triggered)
         set_backend(handle, backend)

@@ -12,6 +12,8 @@ from coord._consensus.wire.job_pause import read_pause
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
+from coord._features.jobs.controls import RUN_TRIGGERED
+from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.once import execute
 from coord._features.jobs.records import BUSY, RAN, RETRY_DELAYS, JobRun
 from coord._features.jobs.rules import Trigger
@@ -25,7 +27,6 @@ from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
 if TYPE_CHECKING:
     from coord._features.hold import Hold
-    from coord._features.jobs.definition import Schedule
 
 
 def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
@@ -37,7 +38,8 @@ def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
     handle = coordinator.sync if isinstance(coordinator, aio.Coordinator) else coordinator
     if not isinstance(handle, Coordinator):
         raise TypeError(f"skip_retry_delays expects the coordinator that was passed to in_memory, not {handle!r}.")
-    if (caller := caller_of(handle)).run_triggered is None:
+    caller = caller_of(handle)
+    if RUN_TRIGGERED.get(caller) is None:
         raise RuntimeError(
             f"No retry delay was skipped, because {handle!r} uses its real group. Call skip_retry_delays inside "
             "coord.testing.in_memory, with the same coordinator."
@@ -50,7 +52,7 @@ def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
 
 def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, seconds: float) -> JobRun:
     """Implement `Job.trigger`. As in a serving worker, the run has its own thread, and `wrap_work` applies."""
-    schedule: Schedule = caller.schedules[name]
+    schedule = DECLARED.get(caller)[name]
     store = CoordinatorStore(caller)
     # No request is stored, so its revision is 0.
     trigger = Trigger(f"{TRIGGERS}{name}/{os.urandom(8).hex()}", 0, store.name, due.isoformat() if due else "", again)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 import os
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, MutableSet
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Literal, NoReturn, Protocol, runtime_checkable
+from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, runtime_checkable
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
@@ -30,6 +29,7 @@ from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, Q
 from coord.options import Options
 
 Feature = Literal["cluster", "registers", "transactions"]
+T = TypeVar("T")
 
 
 class Registration(Protocol):
@@ -96,8 +96,6 @@ class Jobs:
         self.executing: set[tuple[str, object]] = set()
         #: The coordinator is stopping, so no new job may start.
         self.stopping = False
-        #: The candidates that were closed for the stop, each with its term.
-        self.closing: list[tuple[Any, Any]] = []
         #: The stop has already waited as long as it may.
         self.timed_out = False
 
@@ -116,7 +114,7 @@ class Jobs:
 
 
 class Caller:
-    """Sends requests to the group on behalf of a coordinator's handles, and stores their shared state."""
+    """Sends requests to the group on behalf of a coordinator's handles. Features keep their state in a `CallerVar`."""
 
     #: The view through which handles read the group's state. Set once there is a loop.
     view: GroupView
@@ -145,18 +143,10 @@ class Caller:
         self.start_pending = False
         self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
         self._kept: set[Registration] = set()
-        #: The jobs that the application has defined, so that their metrics exist before their first run.
-        self.job_names: dict[str, None] = {}
-        #: The declared schedules by name: see `coord._features.jobs.schedule`.
-        self.schedules: dict[str, Any] = {}
-        #: The handles of shards that have a function, by name: see `coord._features.recipes.shards.handle`.
-        self.shards: dict[str, Any] = {}
-        #: The wrappers of background work, outermost first: see `coord._features.work`.
-        self.work_wrappers: list[Any] = []
+        #: The values of each `CallerVar` that is not per run.
+        self._lasting_values: dict[object, Any] = {}
         #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
         self.runs_schedules = True
-        #: Replaces the timer's part in `Job.trigger` there: see `coord.testing.jobs`.
-        self.run_triggered: Callable[..., Any] | None = None
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
         self.runs_recovery = True
         self.serving = Serving()
@@ -193,20 +183,9 @@ class Caller:
         #: Functions to call once there is a loop, each with its `activity` and `served`.
         self._waiting_for_start: deque[tuple[Callable[[Loop], None], str, bool]] = deque()
         self.serving.reset()
-        #: The candidates that are campaigning or leading, by election name.
-        self.elections: dict[str, list[Any]] = {}
-        #: Shared by the recipes of one coordinator: its memberships in parties, by key, and the numbers for its seats.
-        self.memberships: dict[str, Any] = {}
-        self.seats = itertools.count(1)
-        #: The double barriers that wait for their shared renewal timer; None while that timer is not set.
-        self.double_barriers: MutableSet[Any] | None = None
         self.jobs = Jobs()
-        #: See `coord._features.jobs.timer`; None until a schedule is declared and the coordinator has started.
-        self.schedule_timer: Any = None
-        #: See `coord._features.recipes.shards.worker`.
-        self.shard_workers: list[Any] = []
-        #: See `coord._features.transactions.ledger`.
-        self.ledgers: dict[Loop, Any] = {}
+        #: The values of each `CallerVar` that is per run.
+        self._run_values: dict[object, Any] = {}
 
     def when_started(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
         """Call `act` with the background loop as soon as the coordinator is running. Does not block.
@@ -483,6 +462,29 @@ class Caller:
             f"The write was refused and had no effect. This process has {waiting} pending writes, and the limit is "
             f"{limit}. Retry when some writes have completed."
         )
+
+
+class CallerVar(Generic[T]):
+    """A feature's variable that has a separate value in each coordinator, like trio's RunVar.
+
+    Access takes no lock, so it is safe in fork hooks and signal handlers.
+    """
+
+    def __init__(self, create: Callable[[], T], *, per_run: bool) -> None:
+        """Declare a variable.
+
+        create: returns the initial value, and must have no side effects. Threads that race for the first use may each
+            call it, and then all get the same value.
+        per_run: discard the value at a restart and in a forked child, before any `Registration` is carried over.
+        """
+        self._create, self._per_run = create, per_run
+
+    def get(self, caller: Caller) -> T:
+        values: dict[object, T] = caller._run_values if self._per_run else caller._lasting_values
+        return values[self] if self in values else values.setdefault(self, self._create())
+
+    def set(self, caller: Caller, value: T) -> None:
+        (caller._run_values if self._per_run else caller._lasting_values)[self] = value
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from coord._features.hold import Hold
-from coord._features.jobs.definition import Schedule
+from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
 from coord._features.jobs.plan import SchedulePlan, StoredTimetable
@@ -239,5 +239,5 @@ class ScheduleCheck:
         # Without this, the last worker could stop before it has updated the timetable's key.
         self._cleanup.enter_context(self._jobs.awaited())
         self._cleanup.enter_context(recycling_postponed())
-        is_declared = self._schedule.caller.schedules.get(self._schedule.name) is self._schedule
+        is_declared = DECLARED.get(self._schedule.caller).get(self._schedule.name) is self._schedule
         return is_declared and not is_due_for_recycling() and self._timer.may_run and may_start(self._store.now())

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
-from weakref import WeakKeyDictionary
+from typing import NamedTuple, TypeVar
 
 from coord._consensus.wire.job_pause import is_pause_path
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import rules
@@ -19,9 +19,6 @@ from coord._features.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, jo
 from coord._features.jobs.rules import Period
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, QuotaExceeded
-
-if TYPE_CHECKING:
-    from coord._features.calls.caller import Caller, Jobs
 
 _log = Log("coord.jobs")
 
@@ -35,8 +32,8 @@ _PERIODS_PER_CLEANUP = 64
 _BATCH = 50
 _NAMES_MAX = 10_000
 
-#: For each start of a coordinator, the jobs that have run since.
-_has_run: WeakKeyDictionary[Jobs, set[str]] = WeakKeyDictionary()
+#: The jobs that have run since the coordinator started.
+_HAS_RUN: CallerVar[set[str]] = CallerVar(set, per_run=True)
 
 
 class _JobEntries(NamedTuple):
@@ -106,7 +103,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
 
 
 def _is_first_run(caller: Caller, name: str) -> bool:
-    names = _has_run.setdefault(caller.jobs, set())
+    names = _HAS_RUN.get(caller)
     if name in names:
         return False
     if len(names) >= _NAMES_MAX:

@@ -5,19 +5,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from datetime import datetime, tzinfo
 from functools import partial
 from typing import Any
 
 from coord._features.callables import Name
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.checks import NAME_BYTES_MAX, check_name, timeout_seconds
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import operations, successes, triggers
 from coord._features.jobs.records import DONE, RAN, JobRun, check_due
 from coord._features.jobs.store import CoordinatorStore
 from coord.errors import CoordError
+
+#: A view of the keys of `definition.DECLARED`. That module imports this one.
+SCHEDULE_NAMES: CallerVar[Container[str]] = CallerVar(tuple, per_run=False)
+#: Replaces the timer's part in `Job.trigger` inside `coord.testing.in_memory`.
+RUN_TRIGGERED: CallerVar[Callable[[Caller, str, datetime | None, bool, float], JobRun] | None]
+RUN_TRIGGERED = CallerVar(lambda: None, per_run=False)
 
 
 class JobControls:
@@ -38,15 +44,14 @@ class JobControls:
 
     def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
         name, store = self._name, CoordinatorStore(self._caller)
-        if not isinstance(name, str) or name not in self._caller.schedules:
+        if not isinstance(name, str) or name not in SCHEDULE_NAMES.get(self._caller):
             if self._zone is not None:
                 raise CoordError(f"Job {name!r} was not run, because this process has withdrawn its schedule. Call it.")
             raise TypeError("Only a schedule can be triggered. To run a `once` job, call it.")
         timeout_seconds(timeout, self._caller.default_timeout)  # reject an invalid timeout before starting
         seconds = timeout_seconds(self._caller.await_start(timeout), self._caller.default_timeout)
-        if (run_triggered := self._caller.run_triggered) is not None:
-            run: JobRun = run_triggered(self._caller, name, check_due(name, due), bool(again), seconds)
-            return run
+        if (run_triggered := RUN_TRIGGERED.get(self._caller)) is not None:
+            return run_triggered(self._caller, name, check_due(name, due), bool(again), seconds)
         store.deadline = store.clock() + seconds + triggers.WITHDRAW_SECONDS
         key, attempt = triggers.trigger(store, name, store.name, check_due(name, due), bool(again), seconds)
         if attempt is not None and attempt.state != DONE:

@@ -11,6 +11,7 @@ from coord._consensus.wire.job_summary import summarize
 from coord._consensus.wire.schedule_summary import declared_in
 from coord._consensus.wire.timetable import SCHEDULES, SERVING, Timetable, period_key
 from coord._features.callables import Decorated
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import plan as rules
@@ -24,7 +25,6 @@ from coord.errors import ConfigurationError, Conflict, CoordError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.calls.caller import Caller
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
     from coord._features.work import WorkCall
@@ -33,6 +33,10 @@ if TYPE_CHECKING:
 _log = Log("coord.jobs")
 
 T = TypeVar("T", bound="rules.StoredTimetable | None")
+
+
+#: The declared schedules by name.
+DECLARED: CallerVar[dict[str, Schedule]] = CallerVar(dict, per_run=False)
 
 
 class Schedule:

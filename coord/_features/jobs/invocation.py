@@ -12,10 +12,10 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from coord._client.lease import REVOKED
 from coord._client.lock_request import LockRequest
+from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.hold import Hold, end_of, give_up, lapse, reason_of, request_of
 from coord._features.jobs import rules
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
@@ -40,9 +40,6 @@ from coord.errors import (
     QuotaExceeded,
     Unavailable,
 )
-
-if TYPE_CHECKING:
-    from coord._features.calls.caller import Caller, Jobs
 
 _log = Log("coord.jobs")
 
@@ -438,10 +435,15 @@ class JobInvocation:
             give_up(self._hold)
 
 
+#: The jobs that the application has defined, so that their metrics exist before their first run.
+JOB_NAMES: CallerVar[dict[str, None]] = CallerVar(dict, per_run=False)
+
+
 def declare(caller: Caller, name: str) -> None:
     """Register the job `name` so that it has metrics before its first run. Does not start the coordinator."""
-    if name not in caller.job_names and len(caller.job_names) < _DECLARED_MAX:
-        caller.job_names[name] = None
+    names = JOB_NAMES.get(caller)
+    if name not in names and len(names) < _DECLARED_MAX:
+        names[name] = None
         if (loop := caller.loop) is not None and loop.running:
             loop.engine.counters.changed()
 

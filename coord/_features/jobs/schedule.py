@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._features.callables import Decorated
 from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.jobs.definition import Schedule, check_flag
+from coord._features.jobs.controls import SCHEDULE_NAMES
+from coord._features.jobs.definition import DECLARED, Schedule, check_flag
+from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.once import Job, execute
 from coord._features.jobs.records import JobRun
-from coord._features.jobs.timer import refresh
+from coord._features.jobs.timer import TIMER, refresh
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 
@@ -73,7 +75,8 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
             f"{function.label} cannot be scheduled, because the timer passes only `due` and `hold`. Add default values "
             "for its other parameters, or pass a functools.partial or a bound method."
         ) from error
-    schedules = declared.caller.schedules
+    schedules = DECLARED.get(declared.caller)
+    SCHEDULE_NAMES.set(declared.caller, schedules.keys())
     other = None if replace else schedules.get(declared.name)
     # The same code may run twice, as in an application factory, or in a script that is also imported.
     if other is not None and (other.path, other.function.label) != (declared.path, function.label):
@@ -100,19 +103,19 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
 def unschedule(caller: Caller, name: str) -> bool:
     """Implement `Coordinator.unschedule`."""
     name = check_name(name, "job", NAME_BYTES_MAX)
-    if caller.schedules.pop(name, None) is None:
+    if DECLARED.get(caller).pop(name, None) is None:
         return False
-    caller.job_names.pop(name, None)
+    JOB_NAMES.get(caller).pop(name, None)
     if caller.loop is not None:
         _notify_timer(caller, name)
-    elif not caller.schedules:
+    elif not DECLARED.get(caller):
         caller.cancel_at_start(_TimerStart(caller))
     return True
 
 
 def _notify_timer(caller: Caller, name: str) -> None:
     # A timer is assigned before it reads the schedules, so one that is not seen here will see the change.
-    if caller.schedule_timer is not None:
+    if TIMER.get(caller) is not None:
         caller.when_started(partial(refresh, caller, name), _ACTIVITY, served=True)
     else:
         start = _TimerStart(caller)
@@ -131,5 +134,5 @@ class _TimerStart:
         refresh(self.caller, None, loop)
 
     def _carry_over(self, forked: bool) -> None:
-        if self.caller.schedules:
+        if DECLARED.get(self.caller):
             self.caller.when_started(self, _ACTIVITY, served=True)

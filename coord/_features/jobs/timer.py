@@ -24,10 +24,10 @@ from coord._client.loop import Loop
 from coord._client.view import LeaderInfo
 from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.timetable import SERVING, period_key
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import STUCK_MAX, Finding, ScheduleCheck, Step
-from coord._features.jobs.definition import Schedule, forget_timetables
+from coord._features.jobs.definition import DECLARED, Schedule, forget_timetables
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.presence import Announcer, Followed, Roster, value_of
 from coord._features.jobs.records import LOCK, RETRY_DELAYS, retry_path
@@ -65,16 +65,20 @@ _OBSERVED_MAX = 128
 _WITHDRAW_SECONDS = 2.0
 
 
+#: None until a schedule is declared and the coordinator has started.
+TIMER: CallerVar[Timer | None] = CallerVar(lambda: None, per_run=True)
+
+
 def refresh(caller: Caller, name: str | None, loop: Loop) -> None:
-    """Apply a change of `caller.schedules[name]` to the coordinator's timer, or create the timer. Never blocks."""
+    """Apply a change of `DECLARED` to the coordinator's timer, or create the timer. Never blocks."""
 
     def apply() -> None:
         if not loop.running or not caller.runs_schedules:
             return
-        if caller.schedule_timer is None:
-            caller.schedule_timer = Timer(caller, loop)
-        for each in list(caller.schedules) if name is None else [name]:
-            caller.schedule_timer.declare(each, caller.schedules.get(each))
+        if (timer := TIMER.get(caller)) is None:
+            TIMER.set(caller, timer := Timer(caller, loop))
+        for each in list(DECLARED.get(caller)) if name is None else [name]:
+            timer.declare(each, DECLARED.get(caller).get(each))
 
     loop.post(apply)
 
@@ -185,7 +189,7 @@ class Timer:
 
     def await_withdrawals(self, deadline: float) -> None:
         """Wait briefly until the keys of withdrawn timetables are deleted. They would otherwise become overdue."""
-        loop, schedules = self._loop, self._caller.schedules
+        loop, schedules = self._loop, DECLARED.get(self._caller)
 
         def is_done() -> bool:
             # A withdrawal that has only been posted so far shows as a difference from the caller's schedules.

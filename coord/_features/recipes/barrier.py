@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 from weakref import WeakSet
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
@@ -28,6 +30,11 @@ _GATE, _RECEIPT = "gate", "left:"
 _GATE_TTL = 24 * 3600 * 1_000_000_000
 #: Seconds between renewals of the gate while a participant is inside.
 _RENEWAL_SECONDS = 3600.0
+
+#: The numbers for the seats at double barriers.
+_SEATS: CallerVar[Iterator[int]] = CallerVar(lambda: itertools.count(1), per_run=True)
+#: The double barriers that wait for their shared renewal timer; None while that timer is not set.
+_RENEWING: CallerVar[WeakSet[DoubleBarrier] | None] = CallerVar(lambda: None, per_run=True)
 
 
 class Barrier:
@@ -129,7 +136,7 @@ class DoubleBarrier(Reconciler):
 
     def _reset(self) -> None:
         super()._reset()
-        self._seat = f"{quote(self._caller.owner, safe='')}:{next(self._caller.seats)}"
+        self._seat = f"{quote(self._caller.owner, safe='')}:{next(_SEATS.get(self._caller))}"
         self._mode = _OUT
         #: The seats in this participant's round. After it has left, only those that are still taken.
         self._round: set[tuple[str, int]] = set()
@@ -356,14 +363,15 @@ def _schedule_renewal(caller: Caller, barrier: DoubleBarrier) -> None:
 
     Timers cannot be cancelled, so all barriers of a coordinator share one, which does not keep them alive.
     """
-    if caller.double_barriers is None:
+    if (waiting := _RENEWING.get(caller)) is None:
         loop = caller.running_loop()
-        waiting = caller.double_barriers = WeakSet()
+        waiting = WeakSet()
+        _RENEWING.set(caller, waiting)
 
         def renew_all() -> None:
-            caller.double_barriers = None
+            _RENEWING.set(caller, None)
             for one in sorted(waiting, key=lambda one: one._seat):
                 one._renew(loop)
 
         loop.later(_RENEWAL_SECONDS, renew_all)
-    caller.double_barriers.add(barrier)
+    waiting.add(barrier)

@@ -10,7 +10,7 @@ from coord._client.watches import PUT, Event, Watch
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange, KeyRecord
 from coord._consensus.machine.values import Value, decode_value, encode_value
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class _PartyMembership(Reconciler):
     """This coordinator's membership in one party. All of the coordinator's handles on the party share it.
 
-    The membership stays in `Caller.memberships` until the last handle has left and the key has been deleted.
+    The membership stays in `_MEMBERSHIPS` until the last handle has left and the key has been deleted.
     """
 
     def __init__(self, caller: Caller, key: str) -> None:
@@ -100,7 +100,7 @@ class _PartyMembership(Reconciler):
         return bool(self.claims)
 
     def _is_registered(self) -> bool:
-        return self._caller.memberships.get(self._key) is self
+        return _MEMBERSHIPS.get(self._caller).get(self._key) is self
 
     def _plan(self, store: ConfigReader, session: int) -> Command | None:
         if not self._is_registered():
@@ -112,13 +112,17 @@ class _PartyMembership(Reconciler):
         self._idle, self._settled = wanted is None, present == wanted
         if self._settled:
             if self._idle:
-                del self._caller.memberships[self._key]
+                del _MEMBERSHIPS.get(self._caller)[self._key]
             return None
         if wanted is None:
             return commands.delete, (self._key,)
         if self._inherited and record is not None and record.session not in (0, session):
             return None  # take the name over when the other process has left
         return commands.put, (self._key, wanted, True)
+
+
+#: The memberships in parties, by key.
+_MEMBERSHIPS: CallerVar[dict[str, _PartyMembership]] = CallerVar(dict, per_run=True)
 
 
 class Party:
@@ -281,12 +285,11 @@ class Party:
     def _get_membership(self) -> _PartyMembership:
         """Return the coordinator's membership for this handle's party and member name, creating it if necessary."""
         key = self._key()
-        membership: _PartyMembership = self._caller.memberships.setdefault(key, _PartyMembership(self._caller, key))
-        return membership
+        return _MEMBERSHIPS.get(self._caller).setdefault(key, _PartyMembership(self._caller, key))
 
     def _membership(self) -> _PartyMembership | None:
         """Return the membership that this handle has joined, or None."""
-        membership: _PartyMembership | None = self._caller.memberships.get(self._key())
+        membership = _MEMBERSHIPS.get(self._caller).get(self._key())
         return membership if membership is not None and self in membership.claims else None
 
     def _present(self, rows: list[tuple[str, KeyRecord]]) -> list[tuple[str, bytes]]:

@@ -16,7 +16,7 @@ from coord._client.proposals import Maker
 from coord._consensus.machine import commands
 from coord._consensus.machine.transaction_table import numbers_in
 from coord._consensus.wire.version import active
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord.errors import CoordError, Unavailable
 
 _BATCH_SECONDS = 0.1
@@ -146,7 +146,10 @@ class TransactionLedger:
             answered(None)
 
 
+LEDGERS: CallerVar[dict[Loop, TransactionLedger]] = CallerVar(dict, per_run=True)
+
+
 def ledger_of(caller: Caller) -> TransactionLedger:
     loop = caller.running_loop()
-    ledger: TransactionLedger = caller.ledgers.get(loop) or caller.ledgers.setdefault(loop, TransactionLedger(loop))
-    return ledger
+    ledgers = LEDGERS.get(caller)
+    return ledgers.get(loop) or ledgers.setdefault(loop, TransactionLedger(loop))

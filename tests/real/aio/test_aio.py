@@ -16,6 +16,7 @@ import coord.aio
 from aio import support
 from aio.support import run, soon
 from coord._backends.etcd import kv
+from coord._features.candidate import ELECTIONS
 from support import etcd_servers
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -341,11 +342,11 @@ def test_a_cancelled_candidate_withdraws(one) -> None:
         async with one() as node, node.election("scheduler").lead():
             other = node.election("scheduler")
             standing = asyncio.create_task(other.lead().__aenter__())
-            await soon(lambda: len(node.sync._caller.elections["scheduler"]) == 2)
+            await soon(lambda: len(ELECTIONS.get(node.sync._caller)["scheduler"]) == 2)
             standing.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await standing
-            await soon(lambda: len(node.sync._caller.elections["scheduler"]) == 1)
+            await soon(lambda: len(ELECTIONS.get(node.sync._caller)["scheduler"]) == 1)
 
     run(main())
 
@@ -380,7 +381,7 @@ def test_cancellation_at_any_step_leaks_nothing(begin: str, one) -> None:
             await soon(lambda: not loop.engine.numbering.unanswered() and not len(loop.engine.watches))
             if begin == "lead":
                 assert await node.lock("y").acquire()
-                await soon(lambda: not any(node.sync._caller.elections.values()))
+                await soon(lambda: not any(ELECTIONS.get(node.sync._caller).values()))
 
     run(main())
 

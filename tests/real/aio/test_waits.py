@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from aio.support import one, run, soon
+from coord._features.candidate import ELECTIONS
 from support.waiting import MAX_WAIT, until
 
 
@@ -172,7 +173,7 @@ def test_run_returns_none_when_the_election_is_ended_elsewhere(end):
             leading = asyncio.create_task(leader.run(work))
             await soon(lambda: terms)
             waiting = asyncio.create_task(follower.run(work))
-            await soon(lambda: len(here.caller.elections["e"]) == 2)
+            await soon(lambda: len(ELECTIONS.get(here.caller)["e"]) == 2)
             for election, task in ((follower, waiting), (leader, leading)):
                 await getattr(election, end)()
                 assert await task is None

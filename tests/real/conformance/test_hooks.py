@@ -14,6 +14,7 @@ import coord
 from conformance.holds import election_lock, in_thread, sync
 from coord._client.lease import JEOPARDY
 from coord._features.calls.caller import caller_of
+from coord._features.candidate import ELECTIONS
 from coord._features.hold import request_of
 from coord._platform import logs
 from support.node_group import await_renewal
@@ -279,4 +280,4 @@ def test_hooks_have_a_thread_only_while_they_need_one(here, other, name):
     until(lambda: successor.is_leader, "the successor")
     successor.close()
     until(lambda: threads() == [], "the threads to end")
-    assert caller_of(sync(here)).elections[name] == []
+    assert ELECTIONS.get(caller_of(sync(here)))[name] == []

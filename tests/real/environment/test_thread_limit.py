@@ -8,6 +8,7 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
+from coord._features.recipes.shards.worker import WORKERS
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -34,7 +35,7 @@ def test_an_item_without_a_thread_has_no_owner_and_is_retried(thread, caplog):
             shards.on_assigned(lambda shard: ran.set())
             until(lambda: "cannot start a thread for an item of shard set 'mail'" in caplog.text)
             until(lambda: shards.owners() == {0: None})
-        candidate = caller.shard_workers[0]._candidates[0]
+        candidate = WORKERS.get(caller)[0]._candidates[0]
         until(lambda: candidate._backing_off)
         caller.loop.post(candidate._end_backoff)  # instead of waiting for session_ttl
         assert ran.wait(MAX_WAIT)

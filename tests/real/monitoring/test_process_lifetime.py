@@ -9,6 +9,7 @@ import prometheus_client
 import coord
 from coord._backends.metric_readers import WorkerReader
 from coord._features.calls.caller import caller_of
+from coord._features.candidate import ELECTIONS
 from support.waiting import MAX_WAIT, until
 
 IN_CHILD = """
@@ -74,5 +75,5 @@ def test_a_volunteer_that_has_resigned_does_not_keep_its_election_in_use(tmp_pat
         election.volunteer()
         assert reader.read().declared == ["election:cron"]
         election.resign()
-        until(lambda: not caller.elections["cron"], "it has resigned")
+        until(lambda: not ELECTIONS.get(caller)["cron"], "it has resigned")
         assert reader.read().declared == []

@@ -10,6 +10,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
 from coord.testing import Group
 
 NOW = datetime(2026, 6, 10, 14, tzinfo=timezone.utc)
@@ -69,7 +70,7 @@ def test_a_function_that_the_timer_cannot_call_is_rejected():
             here.schedule("job", 60)(fn)
     with pytest.raises(TypeError, match="job name must be a str"):
         here.schedule(lambda: "job", 60)
-    assert not caller_of(here).schedules
+    assert not DECLARED.get(caller_of(here))
 
 
 def test_bound_methods_partials_and_defaults_are_accepted(here):

@@ -10,6 +10,8 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.timer import TIMER
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -135,8 +137,8 @@ def test_a_restart_keeps_replacements_and_withdrawals(tmp_path):
         until(lambda: len(here.config.keys("coord/schedule/")) == 2)
         here.unschedule("gone")
     with here:
-        kept = caller.schedules["kept"]
+        kept = DECLARED.get(caller)["kept"]
         assert until(lambda: [value for _, value in here.config.items("coord/serving/")]) == [[kept.definition]]
-        assert until(lambda: list(caller.schedule_timer._entries)) == ["kept"]
+        assert until(lambda: list(TIMER.get(caller)._entries)) == ["kept"]
     here.unschedule("kept")
     assert not caller.activities(served=True)

@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.definition import forget_timetables
+from coord._features.jobs.definition import DECLARED, forget_timetables
 from coord._features.jobs.store import CoordinatorStore
 from schedules.outage import LONG_PERIOD, key_after_outage
 
@@ -23,5 +23,5 @@ def test_only_a_new_declaration_keeps_the_key(tmp_path, field, is_kept):
     with coord.open(data_dir=tmp_path, registry=None, serve=False) as here:
         here.schedule("job", LONG_PERIOD)(lambda: None)
         here.config[path] = value
-        forget_timetables(Store(caller_of(here)), [caller_of(here).schedules["job"]])
+        forget_timetables(Store(caller_of(here)), [DECLARED.get(caller_of(here))["job"]])
         assert (path in here.config) == is_kept

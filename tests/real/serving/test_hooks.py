@@ -12,6 +12,7 @@ import coord
 import coord.aio
 from coord._features import candidate
 from coord._features.calls.caller import caller_of
+from coord._features.candidate import ELECTIONS
 from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
 from support.waiting import MAX_WAIT, until
@@ -43,7 +44,7 @@ def test_a_function_that_is_declared_after_the_election_runs_in_that_term():
     with coord.Node(registry=None) as node:
         node.on_leader(lambda leadership: first.set())
         assert first.wait(MAX_WAIT)
-        until(lambda: not caller_of(node).elections["leader"][0]._candidate.term.tasks)
+        until(lambda: not ELECTIONS.get(caller_of(node))["leader"][0]._candidate.term.tasks)
         node.on_leader(lambda leadership: second.set())
         assert second.wait(MAX_WAIT)
 

@@ -11,7 +11,8 @@ import pytest
 import coord
 from coord._consensus.wire import shard_layout
 from coord._features.calls.caller import caller_of
-from coord._features.recipes.shards.worker import Worker
+from coord._features.candidate import ELECTIONS
+from coord._features.recipes.shards.worker import WORKERS, Worker
 from coord._platform import logs
 from coord.testing import Group
 
@@ -93,7 +94,7 @@ def test_a_handle_without_a_function_only_reads(group: Group) -> None:
     group.run(5)
     assert reader.owners() == {0: "a", 1: "a"}
     assert group["b"].shards("mail", count=1).owners() == {0: None}
-    assert not caller_of(group["a"]).elections
+    assert not ELECTIONS.get(caller_of(group["a"]))
 
 
 def test_a_function_is_called_again_with_backoff(group: Group, caplog: pytest.LogCaptureFixture) -> None:
@@ -173,7 +174,7 @@ def test_a_function_can_close_its_own_shards(group: Group) -> None:
     group.run(10)
     assert results == [(False, True)]
     assert shards.owners() == {0: None}
-    assert not caller_of(group["a"]).shard_workers
+    assert not WORKERS.get(caller_of(group["a"]))
     assert not group["a"].config.keys(shard_layout.worker_prefix("mail"))
 
 
@@ -191,7 +192,7 @@ def test_a_new_handle_replaces_one_that_is_still_closing(group: Group) -> None:
     group.run(5)
     assert successors[0].held == {0}
     assert node.config.revision == revision
-    assert len(caller_of(node).shard_workers) == 1
+    assert len(WORKERS.get(caller_of(node))) == 1
 
 
 def test_long_keys_have_distinct_locks_and_need_several_transactions() -> None:

@@ -19,6 +19,7 @@ from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
 from coord._features.hold import give_up
+from coord._features.transactions.ledger import LEDGERS
 from coord.testing import Group
 from support.actors import Scheduler
 from support.production import with_follower_commit
@@ -253,7 +254,7 @@ class CommitSimulation:
 
     def leftovers(self, leader):
         """Return the records, prepared branches and decision rows that recovery has yet to remove."""
-        ledgers = [ledger for node in self.group.running for ledger in caller_of(node).ledgers.values()]
+        ledgers = [ledger for node in self.group.running for ledger in LEDGERS.get(caller_of(node)).values()]
         in_doubt = {id for ledger in ledgers for id in ledger.in_doubt}
         records = caller_of(leader).loop.engine.machine.transactions.records
         found = [f"record {record}" for id, record in records.items() if id not in in_doubt]

@@ -10,6 +10,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.timer import TIMER
 from coord._member.jobs import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit
@@ -88,8 +90,8 @@ class Deployment:
     def order(self, name="job"):
         """Return the workers that declare a schedule, the preferred one first. They must agree on that order."""
         self.group.run(0.5)
-        callers = [caller for caller in map(caller_of, self.group.running) if name in caller.schedules]
-        ranks = {one.schedule_timer._roster.rank(one.schedules[name].definition)[0]: one.name for one in callers}
+        callers = [caller for caller in map(caller_of, self.group.running) if name in DECLARED.get(caller)]
+        ranks = {TIMER.get(one)._roster.rank(DECLARED.get(one)[name].definition)[0]: one.name for one in callers}
         return [ranks[rank] for rank in range(len(callers))]
 
     def dues(self, name="job"):

@@ -6,8 +6,11 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import Jitter
+from coord._features.jobs.timer import TIMER
 from coord.testing import Group
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
 from scheduling.long_run import memory_of
@@ -192,7 +195,7 @@ def test_changing_schedules_leaks_neither_memory_nor_keys(single):
         if number in (299, 599):
             single.group.run(2)
             caller = caller_of(node)
-            parts = caller.schedule_timer, caller.schedules, caller.job_names, caller._kept
+            parts = TIMER.get(caller), DECLARED.get(caller), JOB_NAMES.get(caller), caller._kept
             sizes.append(memory_of(parts, without=(caller, caller.loop, node, caller.view, caller.loop.engine)))
     assert sizes[1] - sizes[0] < 2000 and len(single.keys("coord/schedule/")) == 4
 

@@ -11,6 +11,7 @@ import coord
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
+from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform import logs
@@ -104,7 +105,7 @@ def test_a_trigger_keeps_its_timeout_without_a_quorum(site):
 
 def test_a_trigger_reports_the_death_of_its_worker(site):
     job = site.declare(HOUR, on="a", work=lambda run: None)
-    caller_of(site.group["a"]).schedules["job"].can_run = lambda: False
+    DECLARED.get(caller_of(site.group["a"]))["job"].can_run = lambda: False
     site.declare(HOUR, on="b", work=lambda run: site.group.kill("b"))
     with pytest.raises(coord.CoordError, match="worker died"):
         job.trigger()

@@ -15,6 +15,7 @@ from coord._features.calls.local_view import LocalView
 from coord._features.config_map import ConfigMap
 from coord._features.finishing import begin_finishing
 from coord._features.jobs import timer
+from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock
 from scheduling.deployment import HOUR, MINUTE, Deployment
@@ -81,7 +82,7 @@ def test_the_preferred_worker_starts_at_the_due_time_and_backups_read_one_key(re
 
 
 def block_event_loop(site, worker):
-    caller_of(site.group[worker]).schedules["job"].is_responsive = lambda *_: False
+    DECLARED.get(caller_of(site.group[worker]))["job"].is_responsive = lambda *_: False
 
 
 #: What happens to the preferred worker just before the due time, and by how many seconds that delays the run.
@@ -115,7 +116,7 @@ def test_a_worker_is_preferred_again_once_its_event_loop_responds(site):
     first, second, _ = site.order()
     block_event_loop(site, first)
     site.run_until(NOON + 25)
-    del caller_of(site.group[first]).schedules["job"].is_responsive
+    del DECLARED.get(caller_of(site.group[first]))["job"].is_responsive
     site.run_until(NOON + 35)
     assert [run.worker for run in site.runs] == [second, second, first]
 
@@ -125,7 +126,7 @@ def test_the_last_of_many_workers_takes_over_if_no_other_can_run():
         site.declare(3)
         *others, last = site.order()
         for worker in others:
-            caller_of(site.group[worker]).schedules["job"].can_run = lambda: False
+            DECLARED.get(caller_of(site.group[worker]))["job"].can_run = lambda: False
         site.run_until(NOON + 22)
         assert seconds(site)[-3:] == [15, 18, 21] and {run.worker for run in site.runs} == {last}
 

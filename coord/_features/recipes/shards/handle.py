@@ -11,7 +11,7 @@ from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import check_name, check_number
 from coord._features.election import check_stopping
 from coord._features.lock import check_delay
@@ -25,6 +25,10 @@ if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 Function = TypeVar("Function", bound=Callable[[Shard], object])
+
+
+#: The handles that have a function, by name.
+_HANDLES: CallerVar[dict[str, Shards]] = CallerVar(dict, per_run=False)
 
 
 class Shards:
@@ -76,7 +80,7 @@ class Shards:
             caller.running_loop().check()
         if self._closed:
             raise ClosedError(f"Shard set {self.name!r} has been closed. Create another handle with `shards()`.")
-        if self._function is not None or caller.shards.setdefault(self.name, self) is not self:
+        if self._function is not None or _HANDLES.get(caller).setdefault(self.name, self) is not self:
             raise ConfigurationError(
                 f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
                 "function, or use another name."
@@ -120,8 +124,8 @@ class Shards:
         if os.getpid() != caller.pid:
             caller.running_loop()  # raises ForkedError, unless the coordinator continues in this child
         self._closed = True
-        if caller.shards.get(self.name) is self:
-            caller.shards.pop(self.name, None)
+        if _HANDLES.get(caller).get(self.name) is self:
+            _HANDLES.get(caller).pop(self.name, None)
         return self._worker is None or self._worker.close()
 
     def __repr__(self) -> str:

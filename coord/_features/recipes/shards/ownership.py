@@ -76,7 +76,7 @@ class _CandidateHandle:
 
 
 class WorkerCandidate(Candidate):
-    """A candidate that a worker controls from the loop's thread. It is not listed in `Caller.elections`."""
+    """A candidate that a worker controls from the loop's thread. It is not listed in `ELECTIONS`."""
 
     def __init__(
         self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from coord._consensus.machine import commands
 from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.shard_layout import Item, StoredPlan
-from coord._features.calls.caller import Caller
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.candidate import CLOSED
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
@@ -28,10 +28,14 @@ _log = Log("coord.shards")
 _UNANSWERED_MAX, _BATCH_SECONDS = 16, 0.05
 
 
+#: The workers that have not finished closing.
+WORKERS: CallerVar[list[Worker]] = CallerVar(list, per_run=True)
+
+
 class Worker(Reconciler):
     """This process's worker in one shard set. Each run of the coordinator creates a new worker.
 
-    The worker stays in `Caller.shard_workers` until it has closed and holds no locks. Its private methods run on the
+    The worker stays in `WORKERS` until it has closed and holds no locks. Its private methods run on the
     loop's thread.
     """
 
@@ -52,7 +56,7 @@ class Worker(Reconciler):
         #: The keys have been read, and list no other worker.
         self._is_unserved = False
         self._closed = self._batch_pending = False
-        self._workers: list[Worker] = caller.shard_workers
+        self._workers = WORKERS.get(caller)
         self._workers.append(self)
         loop.post(partial(caller.serving.add, self, loop))
         self._wake(loop)

@@ -1,22 +1,20 @@
-"""An in-memory network with deterministic fault injection, and a transport that uses it.
+"""An in-memory network for members that run on threads of one process, and a transport that uses it.
 
-`MemoryNetwork` reads no clock. The caller supplies the time, so a simulation runs at full speed. `MemoryTransport`
-drives the network with a real clock, for members that run on threads of one process. This module must use no sockets,
-and no source of randomness other than the seed.
+The network has the faults that the test kit offers in real time: cuts, delay and loss. `coord.testing.network` has all
+other faults, in virtual time. `MemoryNetwork` reads no clock, and `MemoryTransport` drives it with a real one. This
+module must use no sockets, and no source of randomness other than the seed.
 """
 
 from __future__ import annotations
 
-import hashlib
 import heapq
 import itertools
-import struct
+import random
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE, UP, Arrival, PeerEvent
@@ -28,62 +26,34 @@ Delivery = bytes | PeerEvent
 NETWORK_REASONS = ("not_connected", "queue_full", "cut", "lost")
 TRANSPORT_REASONS = ("unknown_peer", "not_connected", "queue_full")
 
-_DRAWS = struct.Struct("<5Q")
-
 
 @dataclass(slots=True, frozen=True)
 class LinkFaults:
-    """The faults of a one-way link between two members.
+    """The faults of every link. Frames take `delay` seconds, and each is lost with the probability `loss`."""
 
-    `delay` and `jitter` are in seconds. The other fields are probabilities per frame.
-    """
-
-    #: Every frame takes `delay` plus up to `jitter`, evenly spread.
     delay: float = 0.0
-    jitter: float = 0.0
     loss: float = 0.0
-    #: A second copy arrives later, up to six times as late.
-    duplicate: float = 0.0
-    #: The frame may be overtaken by those sent after it; all others arrive in order.
-    reorder: float = 0.0
 
     def __post_init__(self) -> None:
-        assert self.delay >= 0 and self.jitter >= 0
-        assert all(0 <= p <= 1 for p in (self.loss, self.duplicate, self.reorder))
+        assert self.delay >= 0 and 0 <= self.loss <= 1
 
 
+@dataclass(slots=True)
 class _MemoryLink:
-    """A one-way link between two members.
+    """A one-way link between two members. It has its own random source, so other links do not affect its losses."""
 
-    The seed and the frame counter determine what happens to each frame. Removing a fault therefore has no effect on
-    unrelated frames and links.
-    """
-
-    __slots__ = ("clogged_until", "cut", "faults", "in_flight", "last_at", "number", "stream")
-
-    def __init__(self, stream: Any) -> None:
-        self.stream = stream
-        self.number = 0
-        self.faults: LinkFaults | None = None
-        self.cut = False
-        self.clogged_until = 0.0
-        self.in_flight = 0
-        #: When the last frame arrives that was not reordered.
-        self.last_at = 0.0
-
-    def draw(self) -> tuple[float, ...]:
-        """Return five random numbers in [0, 1) for the next frame."""
-        hashed = self.stream.copy()
-        hashed.update(self.number.to_bytes(8, "little"))
-        self.number += 1
-        return tuple((word >> 11) * 2.0**-53 for word in _DRAWS.unpack(hashed.digest()))
+    rng: random.Random
+    cut: bool = False
+    in_flight: int = 0
+    #: When the last frame arrives, so that frames stay in order when the delay is reduced.
+    last_at: float = 0.0
 
 
 class MemoryNetwork:
     """Carries frames between the members that have called `join`. All methods may be called from any thread.
 
-    `seed` determines all randomness. `faults` applies to every link that has no faults of its own. `queue_frames`
-    limits the frames in flight on one link. `gone_delay` is the number of seconds until peers detect a dead process.
+    `seed` determines all randomness. `queue_frames` limits the frames in flight on one link. `gone_delay` is the number
+    of seconds until peers detect a dead process.
     """
 
     def __init__(
@@ -137,7 +107,7 @@ class MemoryNetwork:
             for other in sorted(self._incarnations):
                 pair = min(name, other), max(name, other)
                 if pair in self._connected_pairs and self.connected(name, other):
-                    at = now + self._delay(name, other)
+                    at = now + self._faults.delay
                     self._push_event(at, other, PeerEvent(DOWN, name))
                     self._push_event(at + self._gone_delay, other, PeerEvent(GONE, name))
                 self._connected_pairs.discard(pair)
@@ -190,7 +160,7 @@ class MemoryNetwork:
         """Send one frame. Return False if it is rejected. True does not guarantee delivery."""
         with self.lock:
             link = self._link(source, target)
-            loss, duplicate, jitter, reorder, copy = link.draw()
+            is_lost = link.rng.random() < self._faults.loss
             if not self.alive(source) or not self.alive(target):
                 self.dropped["not_connected"] += 1
                 return False
@@ -200,18 +170,12 @@ class MemoryNetwork:
             if link.in_flight >= self._queue_frames:
                 self.dropped["queue_full"] += 1
                 return False
-            faults = link.faults or self._faults
-            if loss < faults.loss:
+            if is_lost:
                 self.dropped["lost"] += 1
                 return True
-            at = now + faults.delay + faults.jitter * jitter
-            if reorder < faults.reorder:
-                at += faults.delay + faults.jitter
-            else:
-                at = link.last_at = max(at, link.last_at)
-            self._push_frame(at, source, target, link, frame)
-            if duplicate < faults.duplicate:
-                self._push_frame(at + (faults.delay + faults.jitter) * 5 * copy, source, target, link, frame)
+            link.last_at = max(now + self._faults.delay, link.last_at)
+            link.in_flight += 1
+            self._push(link.last_at, source, target, frame)
             return True
 
     def due(self, now: float) -> list[tuple[str, Delivery]]:
@@ -227,12 +191,9 @@ class MemoryNetwork:
         with self.lock:
             self._now = max(self._now, now)
             while self._in_flight and self._in_flight[0][0] <= now:
-                at, order, source, target, incarnation, what = heapq.heappop(self._in_flight)
+                _, _, source, target, incarnation, what = heapq.heappop(self._in_flight)
                 if source:
                     link = self._link(source, target)
-                    if at < link.clogged_until and not link.cut:
-                        heapq.heappush(self._in_flight, (link.clogged_until, order, source, target, incarnation, what))
-                        continue
                     link.in_flight -= 1
                     if link.cut:
                         self.dropped["cut"] += 1
@@ -253,18 +214,9 @@ class MemoryNetwork:
     # -----------------------------------------------------------------------------------------------------------------
     # Faults. Each stays in effect until it is changed.
 
-    def set_faults(self, faults: LinkFaults | None, source: str | None = None, target: str | None = None) -> None:
-        """Set the faults from `source` to `target`, or for every link if neither is given. If `faults` is None, the
-        link reverts to the network's default."""
+    def set_faults(self, faults: LinkFaults) -> None:
         with self.lock:
-            if source is not None and target is not None:
-                self._link(source, target).faults = faults
-                return
-            assert source is None and target is None, "pass both source and target, or neither"
-            assert faults is not None
             self._faults = faults
-            for link in self._links.values():
-                link.faults = None
 
     def cut(self, source: str, target: str) -> None:
         """Drop all frames from `source` to `target`, including those in flight. The other direction is unaffected."""
@@ -292,16 +244,8 @@ class MemoryNetwork:
                     self.cut(name, other)
                     self.cut(other, name)
 
-    def clog(self, source: str, target: str, until: float) -> None:
-        """Hold back all frames from `source` to `target`, including those in flight, until the time `until`.
-
-        The frames are then delivered in order.
-        """
-        with self.lock:
-            self._link(source, target).clogged_until = until
-
     def heal(self) -> None:
-        """Reconnect all partitioned links. Delays from `clog` and link faults stay in effect."""
+        """Reconnect all partitioned links. Delay and loss stay in effect."""
         with self.lock:
             for link in self._links.values():
                 link.cut = False
@@ -333,7 +277,7 @@ class MemoryNetwork:
             if pair not in self._connected_pairs and self.connected(*pair):
                 self._connected_pairs.add(pair)
                 for one, other in (pair, pair[::-1]):
-                    self._push_event(now + self._delay(other, one), one, PeerEvent(UP, other))
+                    self._push_event(now + self._faults.delay, one, PeerEvent(UP, other))
 
     def _is_still_valid(self, event: PeerEvent, target: str) -> bool:
         """Return whether `event` is still valid for `target`. Only PAUSED and GONE events can become invalid."""
@@ -348,16 +292,8 @@ class MemoryNetwork:
     def _link(self, source: str, target: str) -> _MemoryLink:
         link = self._links.get((source, target))
         if link is None:
-            keyed = repr((self._seed, source, target)).encode()
-            link = self._links[source, target] = _MemoryLink(hashlib.blake2b(keyed, digest_size=_DRAWS.size))
+            link = self._links[source, target] = _MemoryLink(random.Random(repr((self._seed, source, target))))
         return link
-
-    def _delay(self, source: str, target: str) -> float:
-        return (self._link(source, target).faults or self._faults).delay
-
-    def _push_frame(self, at: float, source: str, target: str, link: _MemoryLink, frame: bytes) -> None:
-        link.in_flight += 1
-        self._push(max(at, link.clogged_until), source, target, frame)
 
     def _push_event(self, at: float, target: str, event: PeerEvent) -> None:
         self._push(at, "", target, event)

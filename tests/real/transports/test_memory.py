@@ -17,7 +17,7 @@ from coord.transports.memory import LinkFaults, MemoryNetwork, MemoryTransport
 from support.transport_harness import Member, until
 from support.waiting import MAX_WAIT
 
-WILD = LinkFaults(delay=0.01, jitter=0.05, loss=0.2, duplicate=0.2, reorder=0.3)
+WILD = LinkFaults(delay=0.01, loss=0.2)
 
 
 def network_of(names: str, seed: int = 0, faults: LinkFaults | None = None, **settings: int) -> MemoryNetwork:
@@ -109,17 +109,13 @@ def test_without_faults_all_arrive_at_once_in_order() -> None:
     assert network.next_due() is None
 
 
-def test_delay_and_jitter() -> None:
-    network = network_of("ab", faults=LinkFaults(delay=0.1, jitter=0.1))
-    taken: list[float] = []
-    for number in range(200):
-        assert network.send(2.0 + number, "a", "b", b"x")
-        due = network.next_due()
-        assert due is not None
-        taken.append(due - 2.0 - number)
-        assert frames_by(network, due) == [b"x"]
-    assert 0.1 <= min(taken) < 0.11
-    assert 0.19 < max(taken) <= 0.2
+def test_a_shorter_delay_keeps_the_order() -> None:
+    network = network_of("ab", faults=LinkFaults(delay=0.5))
+    network.send(2.0, "a", "b", b"1")
+    network.set_faults(LinkFaults())
+    network.send(2.1, "a", "b", b"2")
+    assert network.next_due() == 2.5
+    assert frames_by(network, 2.5) == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("share", [0.0, 0.25, 1.0])
@@ -130,47 +126,6 @@ def test_loss(share: float) -> None:
     lost = 4000 - len(frames_by(network, 2.0))
     assert abs(lost / 4000 - share) < 0.05
     assert network.dropped["lost"] == lost
-
-
-@pytest.mark.parametrize("share", [0.0, 0.25, 1.0])
-def test_duplicates(share: float) -> None:
-    network = network_of("ab", faults=LinkFaults(delay=0.01, duplicate=share), queue_frames=9000)
-    for number in range(4000):
-        assert network.send(2.0, "a", "b", b"%d" % number)
-    arrived = frames_by(network, 3.0)
-    assert abs((len(arrived) - 4000) / 4000 - share) < 0.05
-    assert set(arrived) == {b"%d" % number for number in range(4000)}
-
-
-def test_jitter_alone_keeps_the_order() -> None:
-    network = network_of("ab", faults=LinkFaults(delay=0.1, jitter=0.5))
-    sent = [b"%03d" % number for number in range(100)]
-    for number, frame in enumerate(sent):
-        network.send(2.0 + number * 0.01, "a", "b", frame)
-    assert frames_by(network, 9.0) == sent
-
-
-def test_reorder() -> None:
-    network = network_of("ab", faults=LinkFaults(delay=0.1, reorder=0.2))
-    for number in range(100):
-        network.send(2.0 + number * 0.01, "a", "b", b"%03d" % number)
-    arrived = frames_by(network, 9.0)
-    assert arrived != sorted(arrived)
-    assert sorted(arrived) == [b"%03d" % number for number in range(100)]
-
-
-def test_faults_of_one_link() -> None:
-    network = network_of("ab")
-    network.set_faults(LinkFaults(loss=1.0), "a", "b")
-    network.send(2.0, "a", "b", b"lost")
-    network.send(2.0, "b", "a", b"arrives")
-    assert frames_by(network, 2.0, "a") == [b"arrives"]
-    network.set_faults(None, "a", "b")
-    network.send(3.0, "a", "b", b"arrives")
-    assert frames_by(network, 3.0) == [b"arrives"]
-    network.set_faults(LinkFaults(loss=1.0))
-    network.send(4.0, "a", "b", b"lost")
-    assert frames_by(network, 4.0) == []
 
 
 def test_a_one_way_cut() -> None:
@@ -208,18 +163,6 @@ def test_isolate() -> None:
     network = network_of("abc")
     network.isolate("b")
     assert reachable(network, "abc") == {"ac", "ca"}
-
-
-def test_a_clog_holds_everything_back() -> None:
-    network = network_of("ab", faults=LinkFaults(delay=0.1))
-    network.send(2.0, "a", "b", b"1")
-    network.clog("a", "b", 5.0)
-    network.send(2.5, "a", "b", b"2")
-    assert frames_by(network, 4.9) == []
-    assert network.next_due() == 5.0
-    network.send(4.95, "a", "b", b"3")
-    assert frames_by(network, 5.0) == [b"1", b"2"]
-    assert frames_by(network, 5.1) == [b"3"]
 
 
 def test_a_link_holds_so_many_frames() -> None:
@@ -307,7 +250,7 @@ def test_joining_behind_a_cut_is_noticed_once_healed() -> None:
 
 def test_three_threads_talk_through_faults() -> None:
     """Everybody repeats until everybody has heard from everybody, over a bad network."""
-    network = MemoryNetwork(9, faults=LinkFaults(delay=0.001, jitter=0.002, loss=0.3, duplicate=0.3, reorder=0.3))
+    network = MemoryNetwork(9, faults=LinkFaults(delay=0.001, loss=0.3))
     heard: dict[str, set[bytes]] = {name: set() for name in "abc"}
     deadline = threading.Event()
 
@@ -397,8 +340,6 @@ def test_random_faults_keep_the_invariants() -> None:
             case 2:
                 network.heal()
             case 3:
-                network.clog(one, other, now + rng.random())
-            case 4:
                 network.partition(rng.sample(names, 2), rng.sample(names, 1))
             case _:
                 network.send(now, one, other, b"x")

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
-import threading
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -19,6 +17,7 @@ from coord._backends.etcd.gateway import Gateway
 from coord._platform.clock import clock
 from support.node_group import STEADY
 from support.ports import free_port
+from support.tcp_proxy import TcpProxy, shut_down
 from support.waiting import MAX_WAIT, until
 
 
@@ -31,19 +30,16 @@ def soon():
     return clock() + MAX_WAIT
 
 
-class Relay:
+class Relay(TcpProxy):
     """A TCP proxy. `filter(sent, upward)` is called for each chunk, with the client's current request. It may block,
     and a false result drops the chunk silently."""
 
     def __init__(self, to):
-        self.port, self._to = free_port(), to
-        self.address = f"etcd://127.0.0.1:{self.port}"
         self.filter = lambda sent, upward: True
         #: Returns what to pass back for a piece of the response to `sent`. It must keep the length.
         self.rewrite = lambda sent, piece: piece
-        self._listener = socket.create_server(("127.0.0.1", self.port))
-        self._sockets, self._threads, self._closed = [], [], False
-        self._spawn(self._accept)
+        super().__init__(to, free_port())
+        self.address = f"etcd://127.0.0.1:{self.port}"
 
     def cut(self):
         self.filter = lambda sent, upward: False
@@ -52,52 +48,20 @@ class Relay:
         self.filter = lambda sent, upward: True
         self.reset()
 
-    def reset(self):
-        _shut(*self._sockets)
-
     def close(self):
-        self._closed = True
-        socket.create_connection(("127.0.0.1", self.port)).close()
-        self._threads[0].join(MAX_WAIT)
-        self.reset()
+        super().close()
         for thread in self._threads:
             thread.join(MAX_WAIT)
-        self._listener.close()
 
-    def _spawn(self, work, *arguments):
-        thread = threading.Thread(target=work, args=arguments, daemon=True)
-        thread.start()
-        self._threads.append(thread)
-        return thread
+    def _forward(self, piece, upward, request):
+        if upward:
+            request[:] = piece if piece.startswith((b"POST ", b"GET ")) else request + piece
+        if not self.filter(bytes(request), upward):
+            return b""
+        return piece if upward else self.rewrite(request, piece)
 
-    def _accept(self):
-        while not self._closed:
-            near, _ = self._listener.accept()
-            self._sockets.append(near)
-            self._spawn(self._serve, near)
-
-    def _serve(self, near):
-        with near, suppress(OSError), socket.create_connection(("127.0.0.1", self._to)) as far:
-            sent = bytearray()
-            back = self._spawn(self._pass, far, near, sent, False)
-            self._pass(near, far, sent, True)
-            back.join()
-
-    def _pass(self, source, sink, sent, upward):
-        with suppress(OSError):
-            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while piece := source.recv(1 << 16):
-                if upward:
-                    sent[:] = piece if piece.startswith((b"POST ", b"GET ")) else sent + piece
-                if self.filter(bytes(sent), upward):
-                    sink.sendall(piece if upward else self.rewrite(sent, piece))
-        _shut(source, sink)
-
-
-def _shut(*sockets):
-    for one in sockets:
-        with suppress(OSError):
-            one.shutdown(socket.SHUT_RDWR)
+    def _end(self, source, sink):
+        shut_down(source, sink)  # a frozen server would never close its side
 
 
 class Server:

@@ -7,7 +7,7 @@ import socket
 import socketserver
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from coord._consensus.wire.peer_codec import encode
 from security.secure_group import SecureGroup
 from support.node_group import QUICK
 from support.ports import free_port
+from support.tcp_proxy import TcpProxy
 from support.waiting import until
 
 Connect = Callable[..., coord.Client]
@@ -253,36 +254,15 @@ def test_processes_of_a_host_share_a_member_with_keys(locked: SecureGroup) -> No
 @contextmanager
 def eavesdropper(address: str) -> Iterator[tuple[str, bytearray]]:
     """Yield the address of a proxy to `address`, and the bytes that pass through it."""
-    host, port = address.removeprefix("tcp://").split(":")
     captured = bytearray()
-    server = socket.create_server(("127.0.0.1", 0))
-    sockets = [server]
 
-    def relay(source: socket.socket, target: socket.socket) -> None:
-        try:
-            while data := source.recv(65536):
-                captured.extend(data)
-                target.sendall(data)
-        except OSError:
-            return
+    class Recorder(TcpProxy):
+        def _forward(self, piece: bytes, upward: bool, request: bytearray) -> bytes:
+            captured.extend(piece)
+            return piece
 
-    def accept() -> None:
-        while True:
-            try:
-                near = server.accept()[0]
-                far = socket.create_connection((host, int(port)))
-            except OSError:
-                return
-            sockets.extend([near, far])
-            for pair in ((near, far), (far, near)):
-                threading.Thread(target=relay, args=pair, daemon=True).start()
-
-    threading.Thread(target=accept, daemon=True).start()
-    try:
-        yield f"tcp://127.0.0.1:{server.getsockname()[1]}", captured
-    finally:
-        for each in sockets:
-            each.close()
+    with closing(Recorder(int(address.rpartition(":")[2]))) as proxy:
+        yield f"tcp://127.0.0.1:{proxy.port}", captured
 
 
 @pytest.mark.parametrize("with_keys", [True, False])

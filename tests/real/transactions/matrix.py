@@ -197,7 +197,7 @@ class Harness(ExitStack):
                 yield
                 server.start()
             case "PostgreSQL cut":
-                proxy.cut()
+                proxy.reset()
                 yield
             case "failover":
                 servers.fail_over()

@@ -52,7 +52,7 @@ class Standby(Postgres):
     def cut_replication(self):
         """Disconnect from the primary until `resume_replication`."""
         self._link.target = None
-        self._link.cut()
+        self._link.reset()
 
     def resume_replication(self):
         self._link.target = self.primary.port

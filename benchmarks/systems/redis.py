@@ -64,6 +64,8 @@ class Redis(Served):
     name, module, lane = "Redis", "redis", "D"
     note = "one server, no second copy; appendfsync always; redis-py"
     members = ("a",)
+    #: Whether the server writes a log, and syncs it before each response.
+    durable = True
 
     @classmethod
     def missing(cls) -> str:
@@ -81,9 +83,15 @@ class Redis(Served):
         host, port = self.addresses[member].split(":")
         options = {
             **{"bind": host, "port": port, "dir": str(directory), "save": ""},
-            **{"appendonly": "yes", "appendfsync": "always"},
+            **{"appendonly": "yes" if self.durable else "no", "appendfsync": "always"},
         }
         if self.terms.whole_log:
             options["auto-aof-rewrite-percentage"] = "0"
         words = [word for name, value in options.items() for word in (f"--{name}", value)]
         return Process(["redis-server", *words], self.directory / f"{member}.log")
+
+
+class RedisWithoutSyncs(Redis):
+    name, lane = "Redis, no log", "M"
+    note = "one server, no second copy; appendonly no; redis-py"
+    durable = False

@@ -142,6 +142,30 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
     assert sum(int(found[1]) for found in counts if found) == 30
 
 
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
+@pytest.mark.slow
+def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
+    databases = pytest.importorskip("transactions.databases")
+    if databases.INITDB is None:
+        pytest.skip(databases.MISSING)
+    (tmp_path / "data").mkdir()
+    with databases.Postgres() as server:
+        brief = ["--rounds", "1", "--seconds", "0.1", "--postgresql", databases.dsn(server.port)]
+        run = subprocess.run(
+            [sys.executable, "-m", "benchmarks.one_host", *brief],
+            cwd=ROOT,
+            env={**os.environ, "TMPDIR": str(tmp_path / "data")},
+            capture_output=True,
+            text=True,
+            timeout=4 * LONG_WAIT,
+        )
+    assert run.returncode == 0, run.stderr
+    rows = re.findall(r"\| (\w+).* \| [\d.]+ ms \| [\d,]+/s \| [\d,]+ ms \|", run.stdout)
+    assert rows == ["coord", "redis", "redis", "PostgreSQL"]
+    assert re.search(r"latency [\d.]+x, throughput [\d.]+x", run.stdout)
+    assert left_behind(tmp_path) == []
+
+
 @pytest.mark.slow
 def test_the_metrics_benchmark() -> None:
     run = subprocess.run(

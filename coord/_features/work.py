@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from asyncio import CancelledError, isfuture
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ContextDecorator, ExitStack
 from contextvars import copy_context
@@ -120,7 +120,7 @@ class WorkCall:
         async def finish(awaitable: Awaitable[object] | None) -> None:
             with ExitStack() as stack:
                 stack.push(self._on_exit_in_task)
-                if not isfuture(awaitable):  # a task starts regardless, so the cancellation must reach it
+                if not _asyncio().isfuture(awaitable):  # a task starts regardless, so the cancellation must reach it
                     self._enter(stack, self._wrappers if in_task else (), self._on_exit_in_task)
                 validate(await (call() if awaitable is None else awaitable))
 
@@ -166,8 +166,13 @@ class WorkCall:
 
     def _on_exit_in_task(self, kind: object, error: BaseException | None, trace: object) -> None:
         # The waiting thread decides whether a cancellation is a failure.
-        if not isinstance(error, CancelledError | GeneratorExit):
+        if not isinstance(error, _asyncio().CancelledError | GeneratorExit):
             self._on_exit(kind, error, trace)
+
+
+def _asyncio() -> Any:
+    """Return asyncio from within one of its tasks. Importing it would slow the start of every synchronous program."""
+    return sys.modules["asyncio"]
 
 
 def _leave(

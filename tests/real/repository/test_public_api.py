@@ -216,6 +216,8 @@ after = (
 assert before == after, (before, after)
 # It reads the environment when imported, so the host app has to be the one that decides when.
 assert "prometheus_client" not in sys.modules
+# It is slow to import, and only `coord.aio` needs it.
+assert "asyncio" not in sys.modules
 assert all(hasattr(coord, name) for name in coord.__all__)
 assert {*coord.__all__, "__version__", "errors"} <= {*dir(coord)} and not hasattr(coord, "nonsense")
 """

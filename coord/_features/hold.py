@@ -135,7 +135,7 @@ class Hold:
     def held(self) -> bool:
         """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
         lease, now = self._request.lease, self._loop.clock()
-        is_valid = not self._ended and lease is not None and lease.is_valid(now) and now < self._request.until
+        is_valid = not self._end and lease is not None and lease.is_valid(now) and now < self._request.until
         return is_valid and os.getpid() == self._pid
 
     def remaining(self) -> float:
@@ -494,8 +494,8 @@ def retire(hold: Hold) -> None:
 
 def check_granted(hold: Hold) -> None:
     """Check that the lock is still held before a `with` block starts. If not, abandon `hold` and raise LockLost."""
-    hold._check_process()
     if not hold.held():
+        hold._check_process()
         error = hold._why_not_held()
         give_up(hold)
         raise error
@@ -510,10 +510,10 @@ def leave(hold: Hold, error: BaseException | None) -> None:
     try:
         hold._request.promises.clear()
         held = hold.held()
-        if hold._ended == LOST:
-            raise hold._why_not_held()
-        if not hold._ended:
+        if not hold._end:
             hold.release()
+        elif hold._ended == LOST:
+            raise hold._why_not_held()
     except CoordError as problem:
         if error is not None:
             _log.warning("%s %r: %s", hold._kind, hold.name, problem)

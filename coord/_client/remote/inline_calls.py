@@ -48,7 +48,7 @@ def address_for(remote: Remote, call: Proposal | Query) -> str | None:
     else:
         # The oldest open command overtakes no other.
         is_plain = (call.kind in _WRITES or call.kind in _LOCK_REPLIES) and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
-        fits = is_plain and remote.session_open and remote.numbering.is_oldest(call)
+        fits = is_plain and remote.own.is_open and remote.numbering.is_oldest(call)
     # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
     return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
 
@@ -75,10 +75,10 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
             request.min_index,
             request.timeout_ms,
         )
-        return encode(remote.identity, "", InlineQueryRequest(*fields, remote.numbering.session))
+        return encode(remote.connection.identity, "", InlineQueryRequest(*fields, remote.numbering.session))
     call.may_be_sent()
     remote.inline_writes[call] = now
-    return encode(remote.identity, "", InlineSubmit(call.session, call.entry))
+    return encode(remote.connection.identity, "", InlineSubmit(call.session, call.entry))
 
 
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
@@ -88,7 +88,7 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     query. None means that the caller must use the general path.
     """
     try:
-        message = decode_from_member(frame, remote.identity).message
+        message = decode_from_member(frame, remote.connection.identity).message
     except BadFrame:
         return None
     if isinstance(call, Proposal):

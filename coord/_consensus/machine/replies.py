@@ -108,7 +108,7 @@ def is_reply(reply: object) -> bool:
     if type(reply) is not tuple or not reply or type(reply[0]) is not int or not OK <= reply[0] <= NOT_ALLOWED:
         return False
     if reply[0] != CONFLICT:
-        return all(type(field) in (int, str) for field in reply)
+        return {int, str}.issuperset(map(type, reply))
     if len(reply) != 3 or type(reply[1]) is not str:
         return False
     current = reply[2]

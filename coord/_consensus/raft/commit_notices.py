@@ -7,6 +7,7 @@ except for a follower on which a caller is waiting for the commit.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 
 
@@ -20,7 +21,7 @@ class Notices:
         `pause` seconds, the index is sent separately."""
         self._pause = pause
         #: When to send the current commit index to every follower.
-        self.due = float("-inf")
+        self.due = -math.inf
         #: Whether any follower still needs to be sent the current commit index.
         self.waiting = False
         #: (last log index, sender) of each uncommitted `Propose`, oldest first.
@@ -37,4 +38,4 @@ class Notices:
             self.awaited[name] = index
 
     def deadline(self) -> float:
-        return self.due if self.waiting else float("inf")
+        return self.due if self.waiting else math.inf

@@ -177,11 +177,9 @@ class Core(RaftState):
             if epoch == self.log.epoch:
                 self.log.persisted = max(self.log.persisted, min(last_index, self.log.last_index))
             # An acknowledgement from an older term is obsolete, and may refer to entries that were truncated since.
-            self._out += [
-                send
-                for send in persist.responses
-                if not isinstance(send.message, AppendResponse) or send.message.term == self.term
-            ]
+            for send in persist.responses:
+                if not isinstance(send.message, AppendResponse) or send.message.term == self.term:
+                    self._out.append(send)
             state = persist.hard_state
             if state is not None and self.role == CANDIDATE and (state.term, state.vote) == (self.term, self.name):
                 # A candidate's own vote counts only once it is on disk (pitfall 2).

@@ -106,7 +106,7 @@ def replicate_all(core: RaftState, leading: LeaderState) -> None:
     """
     if leading.reads.gathering:
         leading.reads.assign_round(leading.rounds.begin(core.now), core.commit_bound)
-    if core.quorums == ((core.name,),):
+    if leading.reads.confirming and core.quorums == ((core.name,),):
         confirm_reads(core, leading)
     built: dict[tuple[int, int], Append] = {}
     notices, newest, last = leading.notices, leading.rounds.newest, core.log.last_index

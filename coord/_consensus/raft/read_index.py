@@ -49,36 +49,28 @@ class Rounds:
 class PendingReads:
     """The reads that are waiting for a quorum to acknowledge their heartbeat round, oldest first.
 
-    Invariant: both the rounds and the indexes in `_confirming` are in increasing order.
+    Invariant: both the rounds and the indexes in `confirming` are in increasing order.
     """
 
     def __init__(self) -> None:
         #: Reads that arrived before an entry of this term committed, so their index is not known yet (pitfall 30).
         self._parked: list[Reader] = []
         #: Reads that the next round will confirm.
-        self._gathering: list[Reader] = []
+        self.gathering: list[Reader] = []
         #: (round, index, readers).
-        self._confirming: deque[tuple[int, int, list[Reader]]] = deque()
+        self.confirming: deque[tuple[int, int, list[Reader]]] = deque()
 
     def add(self, reader: Reader, *, parked: bool) -> None:
-        (self._parked if parked else self._gathering).append(reader)
+        (self._parked if parked else self.gathering).append(reader)
 
     def unpark(self) -> None:
-        self._gathering += self._parked
+        self.gathering += self._parked
         self._parked = []
-
-    @property
-    def gathering(self) -> bool:
-        return bool(self._gathering)
-
-    @property
-    def confirming(self) -> bool:
-        return bool(self._confirming)
 
     def assign_round(self, round_number: int, index: int) -> None:
         """Assign the newly collected reads to round `round_number`, with `index` as their read index."""
-        self._confirming.append((round_number, index, self._gathering))
-        self._gathering = []
+        self.confirming.append((round_number, index, self.gathering))
+        self.gathering = []
 
     def confirmed(self, round_number: int, commit: int) -> list[tuple[int, list[Reader]]]:
         """Remove the confirmed reads, and return them as (index, readers) pairs.
@@ -89,15 +81,15 @@ class PendingReads:
         then wait forever.
         """
         taken = []
-        while self._confirming and self._confirming[0][0] <= round_number and self._confirming[0][1] <= commit:
-            _, index, readers = self._confirming.popleft()
+        while self.confirming and self.confirming[0][0] <= round_number and self.confirming[0][1] <= commit:
+            _, index, readers = self.confirming.popleft()
             taken.append((index, readers))
         return taken
 
     def drop(self) -> list[Reader]:
         """Remove and return all pending reads, after the leader has stepped down."""
-        readers = [*self._parked, *self._gathering]
-        for _, _, confirming in self._confirming:
+        readers = [*self._parked, *self.gathering]
+        for _, _, confirming in self.confirming:
             readers += confirming
         self.__init__()  # type: ignore[misc]
         return readers

@@ -9,6 +9,8 @@ driver reads and writes the files.
 
 from __future__ import annotations
 
+import math
+
 from coord._consensus.raft import follower
 from coord._consensus.raft.leader_state import LeaderState
 from coord._consensus.raft.messages import (
@@ -218,9 +220,7 @@ def tick(core: RaftState) -> None:
 
 def due(core: RaftState) -> float:
     """Return when `tick` must next be called for a snapshot transfer."""
-    deadline = (
-        core.chunk_throttle.iteration_at + _ITERATION_SECONDS_MIN if core.chunk_throttle.waiting else float("inf")
-    )
+    deadline = core.chunk_throttle.iteration_at + _ITERATION_SECONDS_MIN if core.chunk_throttle.waiting else math.inf
     if core.pull is not None and core.leader is not None and not core.pull.storing:
         deadline = min(deadline, core.pull.retry_at)
     return deadline

@@ -187,10 +187,14 @@ def _optional(read: _Read) -> _Read:
 
 
 def _row(*readers: _Read) -> _Read:
+    """Return a reader for an array of fixed length. `readers` must return their fields unchanged."""
+
     def read(field: Any) -> Any:
         if type(field) is not tuple or len(field) != len(readers):
             raise ValueError(f"{_shown(field)} does not have {len(readers)} fields")
-        return tuple([reader(part) for reader, part in zip(readers, field, strict=True)])
+        for at, reader in enumerate(readers):
+            reader(field[at])
+        return field
 
     return read
 
@@ -199,7 +203,7 @@ def _list(reader: _Read, most: int = ROWS_MAX) -> _Read:
     def read(field: Any) -> Any:
         if type(field) is not tuple or len(field) > most:
             raise ValueError(f"{_shown(field)} is not a list of at most {most} items")
-        return [reader(part) for part in field]
+        return list(map(reader, field))
 
     return read
 

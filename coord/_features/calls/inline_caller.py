@@ -31,7 +31,7 @@ def send_acquire(loop: Loop, request: LockRequest, deadline: float) -> None:
     requests = remote.requests
     # A TTL needs a timer on the loop's thread.
     if type(remote) is Remote and request.own_lease is None and not loop.has_posted_calls and remote.is_settled:
-        lease = remote.lease
+        lease = remote.own.lease
         requests.begin(request, loop.clock())
         if proposal := loop.begin(request.make, (), partial(requests.answered, request), 0.0):
             if answer := inline_write(loop, proposal, deadline):

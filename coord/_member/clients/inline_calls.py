@@ -50,7 +50,7 @@ class PendingInlineCall(NamedTuple):
 
     def is_answered_by(self, message: ClientMessage) -> bool:
         if type(message) is Replies:
-            return any(sequence == self.sequence for sequence, _ in message.replies)
+            return self.sequence in dict(message.replies)
         if type(message) is Busy:
             return message.what == QUERY and message.number == self.number
         return type(message) is QueryResponse and message.number == self.number

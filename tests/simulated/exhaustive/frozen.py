@@ -207,7 +207,7 @@ KNOWN_PARTS = {
     "log": {"base", "base_term", "base_time", "_batches", "_firsts", "bytes", "persisted", "epoch"}
     | {"last_index", "last_term", "last_time"},
     "rounds": {"newest", "_numbers", "_times"},
-    "reads": {"_parked", "_gathering", "_confirming"},
+    "reads": {"_parked", "gathering", "confirming"},
     "forwarded": {"number", "_gathering", "_requested", "requested_at"},
     "history": {"_entries", "latest", "latest_index"},
 }
@@ -370,8 +370,8 @@ def _freeze_reign(core: Core) -> FrozenReign:
         core.leading.rounds.newest,
         frozenset((name, _freeze_progress(progress)) for name, progress in core.leading.progress.items()),
         tuple(core.leading.reads._parked),
-        tuple(core.leading.reads._gathering),
-        tuple((number, index, tuple(readers)) for number, index, readers in core.leading.reads._confirming),
+        tuple(core.leading.reads.gathering),
+        tuple((number, index, tuple(readers)) for number, index, readers in core.leading.reads.confirming),
         tuple(core.leading.notices.forwarded),
         core.leading.announced,
         frozenset(core.leading.removed_members),
@@ -450,10 +450,8 @@ def _thaw_reign(core: Core, reign: FrozenReign) -> None:
         progress.inflight = deque(frozen.inflight)
     for _ in range(reign.rounds):
         core.leading.rounds.begin(NOW)
-    core.leading.reads._parked, core.leading.reads._gathering = list(reign.parked), list(reign.gathering)
-    core.leading.reads._confirming = deque(
-        (number, index, list(readers)) for number, index, readers in reign.confirming
-    )
+    core.leading.reads._parked, core.leading.reads.gathering = list(reign.parked), list(reign.gathering)
+    core.leading.reads.confirming = deque((number, index, list(readers)) for number, index, readers in reign.confirming)
 
 
 def forget_times(core: Core) -> None:

@@ -394,7 +394,7 @@ READS_AND_LEASES = [
     mutant(
         "reads before the first commit of the term wait forever",
         "pitfall 30",
-        (PendingReads, "unpark", "self._gathering += self._parked", "pass"),
+        (PendingReads, "unpark", "self.gathering += self._parked", "pass"),
     ),
     mutant(
         "reads use a round that was already sent",

@@ -239,7 +239,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("what its caller gave up is not sent", Proposal, "may_be_sent", "return False\n    if"),
     ("a caller waits for room in the window", Numbering, "_wait_until", "return False"),
     ("proposals are encoded anew in another session", Numbering, "renew", "self.encode_again("),
-    ("reads ride together", PendingReads, "assign_round", "self._gathering "),
+    ("reads ride together", PendingReads, "assign_round", "self.gathering "),
     ("reads are dropped without a leader", ForwardedReads, "drop", "self._requested.clear("),
     ("a frame is not believed", Inbox, "_receive", "return\n    if type"),
     ("a duplicate command is answered from memory", Machine, "_apply_in_session", "return id, sequence, remembered"),

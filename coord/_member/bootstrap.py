@@ -21,7 +21,6 @@ from coord._consensus.wire.version import features
 from coord._member.joining import Joining
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.seed_list import SeedList
-from coord._member.seeds import Seeds
 from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import StorageError
@@ -55,16 +54,11 @@ class Bootstrap:
     """Runs this process's side of the protocol in which the seeds agree on the initial members."""
 
     def __init__(
-        self,
-        replica: ReplicaState,
-        joining: Joining,
-        peer_monitor: PeerMonitor,
-        group: str,
-        seeds: Seeds,
-        seed_list: SeedList,
+        self, replica: ReplicaState, joining: Joining, peer_monitor: PeerMonitor, group: str, seed_list: SeedList
     ) -> None:
         self._joining, self._peer_monitor = joining, peer_monitor
-        self._replica, self._group, self._seeds, self._seed_list = replica, group, seeds, seed_list
+        self._replica, self._group, self._seed_list = replica, group, seed_list
+        self._seeds = seeds = replica.seeds
         self.record = seeds.record
         #: Whether a group of this name is known to exist.
         self.group_exists = seeds.seen_group

@@ -86,11 +86,6 @@ class Discovery:
             replica, joining, refusals, group, address, self.seed_list if self._has_seeds else None, seeds.recover
         )
 
-    @property
-    def dialled(self) -> dict[str, str]:
-        """The addresses to connect to, keyed by transport peer name."""
-        return self._probed | self.split_brain.dialled
-
     def deadline(self) -> float:
         """Return the time at which `when_due` should next be called."""
         return min(self._next_round(), self.split_brain.deadline())
@@ -190,7 +185,7 @@ class Discovery:
     # -- asking
 
     def _make_bootstrap(self) -> Bootstrap:
-        return Bootstrap(self._replica, self._joining, self._peer_monitor, self._group, self._seeds, self.seed_list)
+        return Bootstrap(self._replica, self._joining, self._peer_monitor, self._group, self.seed_list)
 
     def _is_lost(self) -> bool:
         """Return whether this member has had no leader for longer than a normal election, and should query the

@@ -80,7 +80,7 @@ class Inbox:
         self._membership_requests, self._registers, self._elastic = membership_requests, registers, elastic
         self._replica = replica
         #: Called with each frame that `decode` rejects.
-        self.rejected_frame_hooks = [self._discovery.on_rejected_frame]
+        self.rejected_frame_hooks = [discovery.on_rejected_frame]
         self._known = replica.known_headers
 
     def receive(self, frames: Sequence[Arrival]) -> bool:

@@ -107,10 +107,12 @@ class Joining:
     def connect(self) -> None:
         """Update the transport's connections. Call this when the membership or an address has changed."""
         self._replica.known_headers.clear()
-        addresses = self.peers()
-        for dialled in self._dialled.values():
-            addresses |= dialled
-        self._peer_monitor.set_peers(addresses)
+        self._peer_monitor.set_peers(self.peers() | self.dialled)
+
+    @property
+    def dialled(self) -> dict[str, str]:
+        """The addresses to connect to in addition to `peers`, keyed by transport peer name."""
+        return {peer: address for addresses in self._dialled.values() for peer, address in addresses.items()}
 
     def dial(self, purpose: str, addresses: dict[str, str]) -> None:
         """Replace the extra connections for `purpose`. `addresses` is keyed by transport peer name."""

@@ -39,7 +39,6 @@ from coord._consensus.raft.messages import (
     Send,
     SendSnapshot,
     SnapshotChunk,
-    SnapshotMeta,
     StoreSnapshot,
 )
 from coord._consensus.raft.roles import LEADER
@@ -138,15 +137,12 @@ class Replica(ReplicaState):
         core = Core(identity.name, identity.incarnation, RaftSettings.of(options), rng, start, now)
         super().__init__(identity, options, seeds or Seeds(), storage, core, send, now)
         divergence = DivergenceCheck(self)
-        self.snapshots = Snapshots(
-            identity.name, options, storage, self.machine, self.counters, background, divergence.report
-        )
+        self.snapshots = Snapshots(core, options, storage, self.machine, self.counters, background, divergence.report)
         if start.snapshot is not None:
-            self._restore(start.snapshot)
-        protocol.check(self.core.membership.protocol, identity.max_version)
-        self.core.record_version(identity.name, identity.max_version)
-        self.core.schedule_first_election(now)
-        self.snapshots.attach(self.core)
+            self.snapshots.recover(start.snapshot)
+        protocol.check(core.membership.protocol, identity.max_version)
+        core.record_version(identity.name, identity.max_version)
+        core.schedule_first_election(now)
         self._durable, self._awaits_disk = 0, True
 
         self.numbering = Numbering(rng.getrandbits(64) or 1)
@@ -159,17 +155,18 @@ class Replica(ReplicaState):
         self._full_disk = FullDisk(self, keep_group_number)
         self.peer_monitor = monitor = PeerMonitor(self, set_peers)
         self.joining = joining = Joining(self, changes, monitor, self._full_disk, group, addresses, volatile)
-        self.referrals, self.refusals = Referrals(self, joining), Refusals(self, joining, group)
+        self.referrals = Referrals(self, joining)
+        self.refusals = refusals = Refusals(self, joining, group)
 
         spares = Spares(self, self.seeds) if self.seeds.voters else None
         admission, address = Admission(self, joining, changes, spares), addresses.get(identity.name, "")
-        discovery = Discovery if spares is None else ElasticDiscovery
-        self.discovery: Discovery = discovery(self, joining, self.refusals, monitor, admission, group, address)
-        self.status = status = ReplicaStatus(self, self.freshness, joining, self.refusals, monitor, self.discovery)
+        kind: type[Discovery] = Discovery if spares is None else ElasticDiscovery
+        self.discovery = discovery = kind(self, joining, refusals, monitor, admission, group, address)
+        self.status = status = ReplicaStatus(self, self.freshness, joining, refusals, monitor, discovery)
         self.elastic: ElasticManager | None = None
         if spares is not None:
             self.elastic = ElasticManager(
-                self, status, self.freshness, self.discovery, spares, joining, changes, group, address
+                self, status, self.freshness, discovery, spares, joining, changes, group, address
             )
         self.report = Report(self, status, self.leaders, monitor, registers, self.elastic)
         self.service = Service(
@@ -181,38 +178,16 @@ class Replica(ReplicaState):
         self._epoch, self.wall_clock = epoch, wall_clock
         #: When the next loop iteration is due.
         self._due = now
+        service, freshness, leaders = self.service, self.freshness, self.leaders
         self.applier = self.applier_class(
-            self,
-            self.snapshots,
-            self.requests,
-            self.service,
-            self.freshness,
-            registers,
-            self.leaders,
-            divergence,
-            self._answers,
+            self, self.snapshots, self.requests, service, freshness, registers, leaders, divergence, self._answers
         )
         self.inbox = self.inbox_class(
-            self,
-            self.service,
-            joining,
-            self.refusals,
-            self.referrals,
-            self.discovery,
-            self.freshness,
-            changes,
-            registers,
-            self.elastic,
+            self, service, joining, refusals, self.referrals, discovery, freshness, changes, registers, self.elastic
         )
         self._fast_path = FastPath(self, self.freshness, self.service, self.snapshots)
         self._handlers = self._command_handlers()
         self.joining.connect()
-
-    def _restore(self, snapshot: SnapshotMeta) -> None:
-        self.snapshots.restore(snapshot)
-        # The restored state is not a change: a watch that starts now reads it anyway, and would receive it twice.
-        self.machine.take_changes()
-        self.machine.take_session_events()
 
     # ----------------------------------------------------------------------------------------------------------------
     # Inputs, on the loop's thread.

@@ -70,7 +70,7 @@ class Snapshots:
 
     def __init__(
         self,
-        name: str,
+        core: Core,
         options: Options,
         storage: Storage,
         machine: Machine,
@@ -83,7 +83,7 @@ class Snapshots:
         `report` is called with the log index and state hash at each multiple of `snapshot_entries`, even if no snapshot
         is taken at that index.
         """
-        self._name = name
+        self._core, self._name = core, core.name
         self._report = report
         self._every = options.snapshot_entries
         self._every_bytes = options.snapshot_bytes
@@ -93,7 +93,6 @@ class Snapshots:
         self._machine = machine
         self._counters = counters
         self._background = background
-        self._core: Core | None = None
         self._last_index = 0
         #: The log index of the newest snapshot that this process has started to write.
         self.started_index = 0
@@ -108,10 +107,15 @@ class Snapshots:
         #: Rows of replaced states. They are kept while a snapshot is being written, because it may still use them.
         self._discarded: list[Frozen] = []
 
-    def attach(self, core: Core) -> None:
-        """Set the Raft core to notify about snapshots. Before this call, snapshots are restored only from the local
-        disk."""
-        self._core = core
+    def recover(self, meta: SnapshotMeta) -> None:
+        """Load the state from the member's own snapshot at startup. Raises StorageError like `restore`."""
+        state = load(self._storage, meta, self._chunk_bytes)
+        # The loaded state is not a change: a watch that starts now reads it anyway, and would receive it twice.
+        state.store.compared = True
+        self._machine.install(state)
+        self._machine.take_changes()
+        self._machine.take_session_events()
+        self._restored(meta)
 
     def restore(self, meta: SnapshotMeta) -> None:
         """Replace the state with a stored snapshot. Raises StorageError, which is fatal for this member, if the
@@ -119,12 +123,11 @@ class Snapshots:
         ready, self._ready = self._ready, None
         if ready is not None and ready.meta == meta:
             self._install(ready)
-            return
-        state = load(self._storage, meta, self._chunk_bytes)
-        # At startup there are no watches that need the differences.
-        state.store.compared = self._core is None
-        self._machine.install(state)
+        else:
+            self._machine.install(load(self._storage, meta, self._chunk_bytes))
         self._restored(meta)
+        self._counters.snapshots_installed += 1
+        self._storage.compact(meta.index)
 
     def _install(self, ready: _PulledSnapshot) -> None:
         earlier, present = bool(self._undelivered), self._machine.store
@@ -143,15 +146,11 @@ class Snapshots:
         if not earlier:
             # Otherwise the previous snapshot's changes are still being delivered, and are read from these rows.
             self._discard(replaced)
-        self._restored(ready.meta)
 
     def _restored(self, meta: SnapshotMeta) -> None:
         self._machine.protocol = meta.membership.protocol
         self._last_index = self._counted = meta.index
         self._log_bytes = 0
-        if self._core is not None:
-            self._counters.snapshots_installed += 1
-            self._storage.compact(meta.index)
 
     def changes(self, watches: int, now: float) -> list[KeyChange]:
         """Return the next changes to deliver to watches, oldest first. `watches` is the number of watches.
@@ -200,7 +199,6 @@ class Snapshots:
     def applied(self, batch: Batch) -> None:
         """Take a snapshot if one is due, now that the state includes `batch`."""
         core = self._core
-        assert core is not None
         if batch.first > self._counted + 1:
             self._log_bytes += sum(
                 len(skipped.data) for skipped in core.log.between(self._counted + 1, batch.first - 1)
@@ -218,7 +216,6 @@ class Snapshots:
     def renew(self) -> None:
         """Take a snapshot now, outside the regular schedule, because the latest stored snapshot is unusable."""
         core = self._core
-        assert core is not None
         term = core.log.term_at(core.applied)
         if not self._taking and term is not None:
             _log.warning("%s: the newest snapshot is damaged or unreadable. Taking a new snapshot.", self._name)
@@ -227,7 +224,6 @@ class Snapshots:
     def take_now(self) -> None:
         """Take an unscheduled snapshot if there are new entries, so that the log can be compacted."""
         core = self._core
-        assert core is not None
         term, newest = core.log.term_at(core.applied), 0 if core.snapshot is None else core.snapshot.index
         if not self._taking and term is not None and core.applied > newest and not transfer.wanted(core):
             self._take(core, core.applied, term)
@@ -242,7 +238,7 @@ class Snapshots:
         is rebuilt by applying the log. So this is done only for logs longer than the history, and not for members with
         clients."""
         try:
-            if self._core is not None and self._needs_final_snapshot(self._core):
+            if self._needs_final_snapshot(self._core):
                 self._take_final(self._core, time.monotonic() + min(timeout / 2, _LAST_SECONDS))
         finally:
             self._storage.close()
@@ -294,7 +290,6 @@ class Snapshots:
 
     def store(self, command: StoreSnapshot) -> None:
         """Store a chunk of the snapshot being pulled."""
-        assert self._core is not None
         meta = command.meta
         held = command.offset + len(command.data)
         try:
@@ -357,7 +352,6 @@ class Snapshots:
     # On the loop's thread.
 
     def _take_done(self, meta: SnapshotMeta) -> None:
-        assert self._core is not None
         self._taking = False
         self._dismantle()
         self._counters.snapshots_taken += 1
@@ -374,7 +368,6 @@ class Snapshots:
 
     def _pull_done(self, ready: _PulledSnapshot) -> None:
         core = self._core
-        assert core is not None
         self._ready = ready
         core.snapshot_stored(core.now, ready.meta)
         if core.snapshot is not ready.meta:
@@ -400,7 +393,6 @@ class Snapshots:
             self._background(work)
 
     def _pull_failed(self, meta: SnapshotMeta, problem: str, *, doubted: bool = False) -> None:
-        assert self._core is not None
         self._counters.snapshots_failed += 1
         _log.warning("%s: snapshot %d was discarded: %s", self._name, meta.index, problem)
         if self._pulling is not None and self._pulling[0] == meta:

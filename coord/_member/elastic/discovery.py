@@ -94,13 +94,7 @@ class ElasticDiscovery(Discovery):
     def _make_bootstrap(self) -> Bootstrap:
         if isinstance(self.seed_list, DnsSeedList):
             return DnsBootstrap(
-                self._replica,
-                self._joining,
-                self._peer_monitor,
-                self._group,
-                self._seeds,
-                self.seed_list,
-                self._address,
+                self._replica, self._joining, self._peer_monitor, self._group, self.seed_list, self._address
             )
         return super()._make_bootstrap()
 

@@ -23,7 +23,6 @@ from coord._member.bootstrap import Bootstrap, EmptySeed
 from coord._member.joining import Joining
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.seed_list import DnsSeedList
-from coord._member.seeds import Seeds
 from coord._member.state import ReplicaState
 
 #: How long the DNS answer must be unchanged, in multiples of the maximum election timeout (5 s by default).
@@ -46,11 +45,10 @@ class DnsBootstrap(Bootstrap):
         joining: Joining,
         peer_monitor: PeerMonitor,
         group: str,
-        seeds: Seeds,
         seed_list: DnsSeedList,
         address: str,
     ) -> None:
-        super().__init__(replica, joining, peer_monitor, group, seeds, seed_list)
+        super().__init__(replica, joining, peer_monitor, group, seed_list)
         self._address = address
         #: The accepted membership whose majority is missing, and since when.
         self._missing: tuple[Membership | None, float] = None, math.inf

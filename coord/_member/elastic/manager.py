@@ -39,13 +39,11 @@ class ElasticManager:
         address: str,
     ) -> None:
         self._status, self._freshness, self._discovery = status, freshness, discovery
-        self._spares = spares
-        self._replica = replica
-        self._seeds = seeds = replica.seeds
-        self.voters = seeds.voters
+        self._replica, self._seeds, self._spares = replica, replica.seeds, spares
+        self.voters = replica.seeds.voters
         self._departures = Departures(replica)
-        self._driver = RoleDriver(replica, membership_requests, seeds, discovery.seed_list, self._departures)
-        self.recovery = Recovery(replica, joining, status, group, address, seeds, discovery.seed_list)
+        self._driver = RoleDriver(replica, membership_requests, discovery.seed_list, self._departures)
+        self.recovery = Recovery(replica, joining, status, group, address, discovery.seed_list)
         #: When the leader next runs the policy. An idle leader runs it with each heartbeat, so no timer is needed.
         self._policy_at = -math.inf
         #: While this member is leaving, the time since which a majority of the voters has been known to be down.

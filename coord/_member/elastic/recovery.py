@@ -24,16 +24,16 @@ from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport, RecoveryState
 from coord._consensus.wire.version import active, features
+from coord._member.bootstrap import unwritable
 from coord._member.elastic.listed_members import ListedMembers
 from coord._member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, SurvivorScan
 from coord._member.joining import Joining
 from coord._member.replay import Replayed
 from coord._member.seed_list import SeedList
-from coord._member.seeds import Seeds
 from coord._member.state import ReplicaState
 from coord._member.status import ReplicaStatus
 from coord._platform.logs import Log
-from coord.errors import StorageError, Unavailable
+from coord.errors import Unavailable
 
 _log = Log("coord.raft")
 
@@ -53,11 +53,11 @@ class Recovery:
         status: ReplicaStatus,
         group: str,
         address: str,
-        seeds: Seeds,
         seed_list: SeedList,
     ) -> None:
         self._joining, self._status = joining, status
-        self._replica, self._group, self._address, self._seeds = replica, group, address, seeds
+        self._replica, self._group, self._address = replica, group, address
+        self._seeds = seeds = replica.seeds
         self._promise = seeds.promise
         self._dns = seeds.dns if seeds.recover else None
         self._listed = ListedMembers(replica, seeds, seed_list)
@@ -300,9 +300,7 @@ class Recovery:
         try:
             self._seeds.keep_promise(promise)
         except OSError as error:
-            self._replica.fail(
-                StorageError(f"Cannot write to data_dir: {error}. Check that it is mounted and has free space.")
-            )
+            self._replica.fail(unwritable(error))
             return False
         self._promise = promise
         return True

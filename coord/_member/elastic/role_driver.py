@@ -11,7 +11,6 @@ from coord._member.elastic.departures import Departures
 from coord._member.elastic.roles import TRANSFER, VOTE_MOVES_AFTER, MemberAssessment, RoleStep, next_step
 from coord._member.membership_requests import MembershipRequests
 from coord._member.seed_list import SeedList
-from coord._member.seeds import Seeds
 from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 
@@ -30,13 +29,11 @@ class RoleDriver:
         self,
         replica: ReplicaState,
         membership_requests: MembershipRequests,
-        seeds: Seeds,
         seed_list: SeedList,
         departures: Departures,
     ) -> None:
-        self._membership_requests = membership_requests
-        self._seed_list = seed_list
-        self._replica, self._seeds, self._departures = replica, seeds, departures
+        self._membership_requests, self._seed_list = membership_requests, seed_list
+        self._replica, self._seeds, self._departures = replica, replica.seeds, departures
         #: The member whose change was last put off, for example until the registers have been copied.
         self._postponed = ""
         #: By name and incarnation: the log index of the first known membership with that member.

@@ -51,12 +51,12 @@ def stop(
         snapshot=there,
         log=SimpleNamespace(term_at=lambda index: 1),
         history=SimpleNamespace(at=lambda index: (0, MEMBERSHIP)),
+        name="a",
         snapshot_taken=lambda meta: None,
     )
     kept = Snapshots(
-        "a", Options(history_revisions=history), storage, machine, Counters(), lambda task: None, lambda meta: None
+        core, Options(history_revisions=history), storage, machine, Counters(), lambda task: None, lambda meta: None
     )
-    kept.attach(core)
     kept.close(timeout)
     return machine
 

@@ -7,6 +7,7 @@ import hashlib
 import random
 import threading
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -57,7 +58,9 @@ def test_the_two_newest_are_kept(storage: Either) -> None:
 
 def test_pitfall_37_a_pull_restarts_after_a_failed_sync() -> None:
     disk, storage = fresh_storage()
-    snapshots = Snapshots("a", Options(), storage, Machine(), Counters(), lambda task: None, lambda meta: None)
+    snapshots = Snapshots(
+        SimpleNamespace(name="a"), Options(), storage, Machine(), Counters(), lambda task: None, lambda meta: None
+    )
     meta = meta_of(7, 1)
     sink, _ = storage.resume_snapshot(meta)
     sink.write_at(0, content_of(7))
@@ -76,7 +79,15 @@ def test_two_that_were_compared_with_the_same_state() -> None:
     """The second was pulled before the first took the place of that state. What came with the first and is gone in the
     second was once never told to be gone; and what both have was told twice, at a revision that never was."""
     source, machine = Machine(), Machine()
-    snapshots = Snapshots("a", Options(), VolatileStorage(), machine, Counters(), lambda task: None, lambda meta: None)
+    snapshots = Snapshots(
+        SimpleNamespace(name="a"),
+        Options(),
+        VolatileStorage(),
+        machine,
+        Counters(),
+        lambda task: None,
+        lambda meta: None,
+    )
     present, ready = machine.store.freeze(), []
     source.apply(1, 1, 0, commands.open_session(1, "a", 1, 10**12))
     for index, change in enumerate(

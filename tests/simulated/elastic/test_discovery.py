@@ -270,7 +270,7 @@ def test_a_joiner_dials_only_a_few_of_many_listed_addresses():
     pod, most = sim.add_pod(), 0
     while not pod.ready:
         sim.run(0.1)
-        most = max(most, 0 if pod.replica.identity.group_number else len(pod.replica.discovery.dialled))
+        most = max(most, 0 if pod.replica.identity.group_number else len(pod.replica.joining.dialled))
         assert sim.now < 200
     assert 16 <= most <= 19
     assert len(pod.replica.discovery.split_brain.dialled) <= 32
@@ -282,13 +282,13 @@ def test_a_spare_asks_only_the_leader_and_knows_the_members():
     discovery, leader = spare.replica.discovery, sim.leader()
     received, lookups = spare.replica.counters.frames_received, len(spare.resolver.lookups)
     sim.run(30)
-    assert discovery.dialled == {UNNAMED_PREFIX + leader.address: leader.address}
+    assert spare.replica.joining.dialled == {UNNAMED_PREFIX + leader.address: leader.address}
     assert spare.replica.counters.frames_received - received <= 31 + len(members)
     assert len(spare.resolver.lookups) - lookups <= 3
     assert set(discovery.member_addresses()) == {pod.address for pod in members}
     assert discovery.found_group == leader.replica.identity.group_number
     assert "spare" in why(spare)
-    assert not any(pod.replica.discovery.dialled for pod in members)
+    assert not any(pod.replica.joining.dialled for pod in members)
 
 
 def test_a_spare_follows_a_new_leader_and_takes_a_free_place_without_dns():

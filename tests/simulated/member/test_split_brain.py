@@ -238,4 +238,4 @@ def test_a_member_that_waits_to_be_added_does_not_answer_from_its_empty_copy():
 
 def test_a_complete_group_probes_nobody():
     machines = Machines().up("abc", "abc").expect("abc")
-    assert not any(process.replica.discovery.dialled for process in machines.alive())
+    assert not any(process.replica.joining.dialled for process in machines.alive())

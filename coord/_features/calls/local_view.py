@@ -24,7 +24,7 @@ from coord._client.view import (
 from coord._client.watches import Event, Watch
 from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.history import InitialEvents
-from coord._consensus.machine.records import PUT, KeyChange
+from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
 from coord._features.calls.caller import Caller
 from coord._member import queries
 from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
@@ -180,6 +180,9 @@ class LocalView(ABC):
 
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _LocalFollowing(self._loop, self.copy, prefix, changed, ended)
+
+    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
+        self._loop.post(lambda: done(self.copy.machine.store.get(key)))
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)

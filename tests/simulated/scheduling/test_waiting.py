@@ -14,7 +14,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
 from coord._features.config_map import ConfigMap
 from coord._features.finishing import begin_finishing
-from coord._features.jobs import timer
+from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock
@@ -47,6 +47,7 @@ def requests(monkeypatch):
         monkeypatch.setattr(owner, method, counted)
 
     spy("read", ConfigMap, "entry", lambda config: config._caller)
+    spy("read", LocalView, "peek", lambda view: view._caller)
     spy("read", LocalView, "lock", lambda view: view._caller)
     spy("write", CoordinatorStore, "commit", lambda store: store._caller)
     spy("lock", Lock, "acquire", lambda lock: lock._caller)
@@ -267,9 +268,10 @@ def test_backups_send_nothing_during_a_long_run(site, requests):
 @pytest.mark.parametrize("limit", ["too many", "refused"])
 def test_without_a_subscription_a_held_lock_is_checked_less_and_less_often(site, requests, monkeypatch, limit):
     if limit == "too many":
-        monkeypatch.setattr(timer, "_OBSERVED_MAX", 0)
+        monkeypatch.setattr(presence, "_OBSERVED_MAX", 0)
     else:
-        monkeypatch.setattr(LocalView, "observe", lambda _, name, changed, ended: ended(coord.QueueFull("limit")))
+        error = coord.QueueFull("limit")
+        monkeypatch.setattr(LocalView, "observe", lambda _, name, changed, ended: ended(error) or (lambda: None))
     site.declare(HOUR, on="a")
     with site.group["b"].lock("once:job"):
         site.skip_to(NOON + HOUR + 20)

@@ -6,8 +6,11 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import Jitter
+from coord._features.jobs.timer import TIMER
 from coord.testing import Group
 from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
 from scheduling.long_run import memory_of
@@ -192,7 +195,7 @@ def test_changing_schedules_leaks_neither_memory_nor_keys(single):
         if number in (299, 599):
             single.group.run(2)
             caller = caller_of(node)
-            parts = caller.schedule_timer, caller.schedules, caller.job_names, caller._kept
+            parts = TIMER.get(caller), DECLARED.get(caller), JOB_NAMES.get(caller), caller._kept
             sizes.append(memory_of(parts, without=(caller, caller.loop, node, caller.view, caller.loop.engine)))
     assert sizes[1] - sizes[0] < 2000 and len(single.keys("coord/schedule/")) == 4
 
@@ -201,14 +204,14 @@ def test_a_lasting_problem_does_not_keep_past_problems_in_memory(single, monkeyp
     monkeypatch.setattr("coord._features.jobs.timer._REPORT_SECONDS", 5)
     caller = caller_of(single.group["a"])
     single.declare(2)
-    caller.schedules["job"].can_run = lambda: False
+    DECLARED.get(caller)["job"].can_run = lambda: False
     single.group.run(3)
     single.declare(2, name="tenant").pause()
     single.group.run(3)
-    assert ("tenant", "paused") in caller.schedule_timer._reported
+    assert ("tenant", "paused") in TIMER.get(caller)._reported
     single.group["a"].unschedule("tenant")
     single.group.run(20)
-    assert ("tenant", "paused") not in caller.schedule_timer._reported
+    assert ("tenant", "paused") not in TIMER.get(caller)._reported
 
 
 # -- what the workers announce

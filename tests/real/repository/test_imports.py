@@ -223,6 +223,6 @@ def test_every_module_of_0_2_0_can_be_imported():
         for file in files
         if file.endswith(".py") and not file.startswith(("coord/__", "coord/contrib/"))
     ]
-    # These held only a protocol and a helper class, which no public API offered.
-    deleted = ["coord.member.context", "coord.transports.resolver"]
+    # These held only protocols and a helper class, which no public API offered.
+    deleted = ["coord.member.clients.context", "coord.member.context", "coord.transports.resolver"]
     assert run(OLD_PATHS, *paths).splitlines() == [f"No module named {path!r}" for path in deleted]

@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 from coord._client.prefixes import PrefixIndex
 from coord._platform.threads import Bell, WaitFor, wait_for
@@ -34,15 +34,6 @@ class Event:
     value: Any
     #: The revision of the change. For a key that existed when the watch started, the revision of its last write.
     revision: int
-
-
-class WatchedChange(Protocol):
-    """A change in the replicated state."""
-
-    @property
-    def key(self) -> str: ...
-    @property
-    def revision(self) -> int: ...
 
 
 class Watch:

@@ -140,11 +140,6 @@ class Interruption:
         self._over = self.interrupted = False
         self._unsubscribe = None if event is None else when_set(event, self.interrupt)
 
-    @property
-    def task(self) -> asyncio.Task[Any] | None:
-        """The task, or None once it has been garbage-collected."""
-        return self._task()
-
     def is_current(self) -> bool:
         """Return whether the caller is running in the task that `interrupt` would cancel."""
         return running_event_loop() is self.loop and asyncio.current_task() is self._task() is not None

@@ -202,7 +202,6 @@ class Supervisor:
         self._holding = holding
         self._ended = ended
         self._hold = _HoldState()
-        self._child: Child | None = None
         #: Why the command was sent SIGTERM, and when it gets SIGKILL if it is still running.
         self._why = ""
         self._grace_ends = math.inf
@@ -220,7 +219,7 @@ class Supervisor:
             self._listen(clock())  # the hold may have ended in the meantime
             if not self._wait_for_grant():
                 return CommandResult(None)
-            self._child = child = self._start(self._hold.token, self._hold.sequencer)
+            child = self._start(self._hold.token, self._hold.sequencer)
         except CommandError:
             self._release()
             raise

@@ -118,7 +118,7 @@ def sender(payload: bytes) -> tuple[int, int] | None:
             return command[fields.SESSION], 0
         if command[0] >= CLOSE_SESSION and len(command) > 2:
             _need(
-                _is_session(command[fields.SESSION]) and _is_number(command[fields.SEQUENCE], 1), "session and sequence"
+                _is_session(command[fields.SESSION]) and is_number(command[fields.SEQUENCE], 1), "session and sequence"
             )
             return command[fields.SESSION], command[fields.SEQUENCE]
     except BadCommand:
@@ -166,7 +166,7 @@ def _need(condition: bool, what: str) -> None:
         raise BadCommand(f"invalid {what}")
 
 
-def _is_number(field: object, low: int, high: int = SIGNED_MAX) -> bool:
+def is_number(field: object, low: int, high: int = SIGNED_MAX) -> bool:
     return type(field) is int and low <= field <= high
 
 
@@ -197,15 +197,15 @@ def _check_put_fields(key: object, value: object, ephemeral: object, ttl: object
 def _check_open(command: Command) -> None:
     _need(len(command) == 7, "number of fields")
     _, session, owner, instance, ttl, replaces, gone = command
-    _need(_is_session(session) and _is_number(instance, 0, UNSIGNED_MAX), "session or instance")
+    _need(_is_session(session) and is_number(instance, 0, UNSIGNED_MAX), "session or instance")
     _need(is_text(owner, OWNER_BYTES_MAX), "owner")
-    _need(_is_number(ttl, 1) and _is_number(replaces, 0, UNSIGNED_MAX) and type(gone) is bool, "session parameters")
+    _need(is_number(ttl, 1) and is_number(replaces, 0, UNSIGNED_MAX) and type(gone) is bool, "session parameters")
 
 
 def _check_expire(command: Command) -> None:
     _need(len(command) == 3, "session or term")
     _, session, term = command
-    _need(_is_session(session) and _is_number(term, 0), "session or term")
+    _need(_is_session(session) and is_number(term, 0), "session or term")
 
 
 def _check_tick(command: Command) -> None:
@@ -215,7 +215,7 @@ def _check_tick(command: Command) -> None:
 def _check_limits(command: Command) -> None:
     _need(len(command) == 3, "index")
     _, index, limits = command
-    _need(_is_number(index, 0), "index")
+    _need(is_number(index, 0), "index")
     try:
         read_limits(limits)
     except ValueError as error:
@@ -226,26 +226,26 @@ def _check_report(command: Command) -> None:
     _need(len(command) == 4, "owner")
     _, owner, index, state_hash = command
     _need(is_text(owner, OWNER_BYTES_MAX), "owner")
-    _need(_is_number(index, 1) and _is_number(state_hash, 0, UNSIGNED_MAX), "state hash report")
+    _need(is_number(index, 1) and is_number(state_hash, 0, UNSIGNED_MAX), "state hash report")
 
 
 def _check_epoch(command: Command) -> None:
     _need(len(command) == 2, "epoch")
     _, epoch = command
-    _need(_is_number(epoch, 1, EPOCH_MAX), "epoch")
+    _need(is_number(epoch, 1, EPOCH_MAX), "epoch")
 
 
 def _check_close_gate(command: Command) -> None:
     _need(len(command) == 5, "epoch")
     _, epoch, wait, unix_time, recovered = command
-    _need(_is_number(epoch, 1, EPOCH_MAX), "epoch")
-    _need(_is_number(wait, 1) and _is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
+    _need(is_number(epoch, 1, EPOCH_MAX), "epoch")
+    _need(is_number(wait, 1) and is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
 
 
 def _check_limit_ttl(command: Command) -> None:
     _need(len(command) == 2, "ttl")
     _, ttl = command
-    _need(_is_number(ttl, 0), "ttl")
+    _need(is_number(ttl, 0), "ttl")
 
 
 def _check_roster(command: Command) -> None:
@@ -271,14 +271,14 @@ def _check_delete(command: Command) -> None:
     _check_sender(command, 6)
     key, expected = command[fields.ARGUMENTS :]
     _need(is_text(key, KEY_BYTES_MAX), "key")
-    _need(_is_number(expected, ANY), "expected revision")
+    _need(is_number(expected, ANY), "expected revision")
 
 
 def _check_renew_key(command: Command) -> None:
     _check_sender(command, 7)
     key, ttl, expected = command[fields.ARGUMENTS :]
     _need(is_text(key, KEY_BYTES_MAX), "key")
-    _need(_is_number(ttl, 1) and _is_number(expected, ANY), "TTL or revision")
+    _need(is_number(ttl, 1) and is_number(expected, ANY), "TTL or revision")
 
 
 def _check_delete_prefix(command: Command) -> None:
@@ -295,7 +295,7 @@ def _check_move(command: Command) -> None:
 
 def check_move(attempt: object, stage: object, to: object, claim: object) -> None:
     """Raise BadCommand unless the arguments are valid fields of a `Move`."""
-    _need(_is_number(attempt, 0) and stage in STAGES, "attempt or stage")
+    _need(is_number(attempt, 0) and stage in STAGES, "attempt or stage")
     for text in (to, claim):
         _need(is_text(text, ADDRESS_BYTES_MAX) or (text == "" and stage == OPEN), "address or claim")
 
@@ -330,8 +330,8 @@ def _check_resolve(command: Command) -> None:
 def _check_acknowledge(command: Command) -> None:
     _check_sender(command, 8)
     finished, opened, ceiling, exceptions = command[fields.ARGUMENTS :]
-    _need(type(finished) is type(exceptions) is tuple and _is_number(opened, 0) and _is_number(ceiling, 0), "numbers")
-    _need(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
+    _need(type(finished) is type(exceptions) is tuple and is_number(opened, 0) and is_number(ceiling, 0), "numbers")
+    _need(all(is_number(number, 1, ceiling) for number in exceptions), "open transactions")
     for pair in finished:
         _need(type(pair) is tuple and len(pair) == 2, "finished branch")
         check_branches(pair[0], pair[1:], "")
@@ -340,14 +340,14 @@ def _check_acknowledge(command: Command) -> None:
 def _check_id_prefix(command: Command) -> None:
     _need(len(command) == 2, "id prefix")
     _, prefix = command
-    _need(_is_number(prefix, 1, UNSIGNED_MAX), "id prefix")
+    _need(is_number(prefix, 1, UNSIGNED_MAX), "id prefix")
 
 
 def _check_report_branch(command: Command) -> None:
     _check_sender(command, 7)
     id, branch, age = command[fields.ARGUMENTS :]
     check_branches(id, (branch,), "")
-    _need(age is None or _is_number(age, 0), "age")
+    _need(age is None or is_number(age, 0), "age")
 
 
 def check_changes(compares: Any, operations: Any) -> None:
@@ -376,7 +376,7 @@ def _check_compare(compare: object) -> None:
         raise BadCommand("invalid comparison")
     kind, has_key = compare[0], is_text(compare[fields.KEY], KEY_BYTES_MAX)
     if kind == COMPARE_REVISION:
-        _need(len(compare) == 3 and has_key and _is_number(compare[fields.EXPECTED], ABSENT), "comparison")
+        _need(len(compare) == 3 and has_key and is_number(compare[fields.EXPECTED], ABSENT), "comparison")
     elif kind == COMPARE_VALUE:
         _need(len(compare) == 3 and has_key and type(compare[fields.EXPECTED]) is bytes, "comparison")
     elif kind in (COMPARE_EXISTS, COMPARE_EMPTY):
@@ -385,7 +385,7 @@ def _check_compare(compare: object) -> None:
         _need(kind == COMPARE_HOLD and len(compare) == 5, "comparison type")
         _, name, session, request, token = compare
         _need(is_text(name, LOCK_NAME_BYTES_MAX) and _is_session(session), "lock or session")
-        _need(_is_number(request, 1) and _is_number(token, 1), "request or token")
+        _need(is_number(request, 1) and is_number(token, 1), "request or token")
 
 
 def _check_acquire(command: Command) -> None:
@@ -409,7 +409,7 @@ def _check_hold(command: Command, length: int) -> None:
     _check_sender(command, length)
     name, request, token, *_ = command[fields.ARGUMENTS :]
     _need(is_text(name, LOCK_NAME_BYTES_MAX), "lock name")
-    _need(_is_number(request, 1) and _is_number(token, 1), "request or token")
+    _need(is_number(request, 1) and is_number(token, 1), "request or token")
 
 
 def _check_release(command: Command) -> None:
@@ -421,7 +421,7 @@ def _check_release(command: Command) -> None:
 def _check_cancel(command: Command) -> None:
     _check_sender(command, 6)
     name, request = command[fields.ARGUMENTS :]
-    _need(is_text(name, LOCK_NAME_BYTES_MAX) and _is_number(request, 1), "lock or request")
+    _need(is_text(name, LOCK_NAME_BYTES_MAX) and is_number(request, 1), "lock or request")
 
 
 def _check_recall(command: Command) -> None:
@@ -433,17 +433,17 @@ def _check_revoke(command: Command) -> None:
     _check_sender(command, 8)
     name, holder, token, delivered = command[fields.ARGUMENTS :]
     _need(is_text(name, LOCK_NAME_BYTES_MAX) and type(delivered) is bool, "lock name or flag")
-    _need(_is_number(holder, 1, UNSIGNED_MAX) and _is_number(token, 1), "holder or token")
+    _need(is_number(holder, 1, UNSIGNED_MAX) and is_number(token, 1), "holder or token")
 
 
 def _check_acquire_for(command: Command) -> None:
     _check_acquire(command[:-1])
-    _need(_is_number(command[-1], 1), "ttl")
+    _need(is_number(command[-1], 1), "ttl")
 
 
 def _check_renew_hold(command: Command) -> None:
     _check_cancel(command[:-1])
-    _need(_is_number(command[-1], 1), "ttl")
+    _need(is_number(command[-1], 1), "ttl")
 
 
 def _check_set_value(command: Command) -> None:

@@ -53,6 +53,7 @@ import msgpack
 
 from coord._consensus.machine import command_checks, commands, limits, outcomes
 from coord._consensus.machine.cluster_clock import TIME_MAX
+from coord._consensus.machine.command_checks import is_number
 from coord._consensus.machine.config_store import STRIDE, ConfigStore, unpack
 from coord._consensus.machine.digests import record_digest, state_digest
 from coord._consensus.machine.gate import NO_GATE, Gate
@@ -252,10 +253,10 @@ def _read(source: _ChunkReader, yield_gil: Callable[[], None], *, format: int) -
     _check(type(header) is tuple and len(header) == 15, "header")
     assert header is not None
     index, time, limits_row, limits_index, revision, epoch, state_hash, *counts = header
-    _check(_is_number(index, 0) and _is_number(time, 0, TIME_MAX), "index or time")
-    _check(_is_number(limits_index, 0, index) and _is_number(revision, 0, index), "index or revision")
-    _check(_is_number(epoch, 0, commands.EPOCH_MAX), "epoch")
-    _check(_is_number(state_hash, 0, commands.UNSIGNED_MAX) and all(_is_number(n, 0) for n in counts), "header")
+    _check(is_number(index, 0) and is_number(time, 0, TIME_MAX), "index or time")
+    _check(is_number(limits_index, 0, index) and is_number(revision, 0, index), "index or revision")
+    _check(is_number(epoch, 0, commands.EPOCH_MAX), "epoch")
+    _check(is_number(state_hash, 0, commands.UNSIGNED_MAX) and all(is_number(n, 0) for n in counts), "header")
     try:
         current_limits = limits.read_limits(limits_row)
     except ValueError as error:
@@ -336,10 +337,6 @@ def _check(condition: bool, what: str) -> None:
         raise DamagedState(f"invalid {what}")
 
 
-def _is_number(field: object, low: int, high: int = commands.SIGNED_MAX) -> bool:
-    return type(field) is int and low <= field <= high
-
-
 def _take(rows: Iterator[Any], count: int, length: int, what: str) -> Iterator[_Row]:
     """Yield the next `count` rows, each a tuple of `length` fields."""
     for _ in range(count):
@@ -354,15 +351,15 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
     previous = 0
     for row in _take(rows, live, 6, "session"):
         id, owner, instance, ttl, opened, low_water = row
-        _check(_is_number(id, previous + 1, commands.UNSIGNED_MAX), "session id")
+        _check(is_number(id, previous + 1, commands.UNSIGNED_MAX), "session id")
         _check(commands.is_text(owner, commands.OWNER_BYTES_MAX) and owner not in table.owners, "session owner")
-        _check(_is_number(instance, 0, commands.UNSIGNED_MAX) and _is_number(ttl, 1), "session")
-        _check(_is_number(opened, 1, index) and _is_number(low_water, 0), "session")
+        _check(is_number(instance, 0, commands.UNSIGNED_MAX) and is_number(ttl, 1), "session")
+        _check(is_number(opened, 1, index) and is_number(low_water, 0), "session")
         table.add(SessionRecord(id, owner, instance, ttl, opened, low_water))
         previous = id
     place = (0, 0)
     for id, sequence, reply in _take(rows, replies, 3, "reply"):
-        _check(_is_number(id, 1, commands.UNSIGNED_MAX) and id in table.live and _is_number(sequence, 1), "reply")
+        _check(is_number(id, 1, commands.UNSIGNED_MAX) and id in table.live and is_number(sequence, 1), "reply")
         session = table.live[id]
         _check(place < (id, sequence) and session.low_water < sequence, "order of replies")
         _check(is_reply(reply) and len(session.replies) < commands.WINDOW, "reply")
@@ -372,9 +369,9 @@ def _read_sessions(rows: Iterator[Any], index: int, live: int, replies: int, end
     previous = 0
     for id, end in _take(rows, ended, 2, "ended session"):
         _check(
-            _is_number(id, 1, commands.UNSIGNED_MAX) and id not in table.live and id not in table.ended, "ended session"
+            is_number(id, 1, commands.UNSIGNED_MAX) and id not in table.live and id not in table.ended, "ended session"
         )
-        _check(_is_number(end, previous + 1, index), "ended session")
+        _check(is_number(end, previous + 1, index), "ended session")
         table.remember_ended(id, end)
         previous = end
     return table
@@ -424,7 +421,7 @@ def _read_locks(
     previous = ""
     for name, permits in _take(rows, counts[0], 2, "lock"):
         _check(commands.is_text(name, commands.LOCK_NAME_BYTES_MAX) and previous < name, "lock name")
-        _check(_is_number(permits, 1, commands.PERMITS_MAX), "number of permits")
+        _check(is_number(permits, 1, commands.PERMITS_MAX), "number of permits")
         locks[name] = _PartialLock(permits, {}, [], [])
         previous = name
     _read_delays(rows, counts[1], locks, time)
@@ -440,9 +437,9 @@ def _read_delays(rows: Iterator[Any], count: int, locks: dict[str, _PartialLock]
     place = ("", 0)
     for name, slot, not_before, not_before_shared, owner in _take(rows, count, 5, "delay"):
         lock = _find_lock(locks, name, place[0])
-        _check(_is_number(slot, 0, lock.permits - 1), "lock-delay slot")
+        _check(is_number(slot, 0, lock.permits - 1), "lock-delay slot")
         _check(place < (name, slot), "order of delays")
-        _check(_is_number(not_before, 1, TIME_MAX) and _is_number(not_before_shared, 0, not_before), "delay")
+        _check(is_number(not_before, 1, TIME_MAX) and is_number(not_before_shared, 0, not_before), "delay")
         _check(not_before_shared == not_before or not_before_shared <= time, "delay")
         _check(owner == "" or commands.is_text(owner, commands.OWNER_BYTES_MAX), "lock-delay owner")
         lock.delays[slot] = (not_before, not_before_shared, owner)
@@ -459,10 +456,10 @@ def _find_lock(locks: dict[str, _PartialLock], name: object, previous: str) -> _
 
 def _read_request(session: object, request: object, name: str, sessions: dict[int, SessionRecord]) -> SessionRecord:
     """Validate a lock request from a snapshot, add it to its session's requests, and return the session."""
-    _check(_is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "lock request session")
+    _check(is_number(session, 1, commands.UNSIGNED_MAX) and session in sessions, "lock request session")
     assert isinstance(session, int)
     found = sessions[session]
-    _check(_is_number(request, 1) and request not in found.requests, "lock request number")
+    _check(is_number(request, 1) and request not in found.requests, "lock request number")
     assert isinstance(request, int)
     # Otherwise the command that asked for the lock could be applied once more.
     _check(request <= found.low_water or request in found.replies, "lock request (unanswered)")
@@ -485,10 +482,10 @@ def _read_holds(
         lock = _find_lock(locks, name, previous)
         session = _read_request(id, request, name, sessions)
         _check(type(shared) is bool and (not shared or lock.permits == 1), "lock mode")
-        _check(_is_number(slot, 0, lock.permits - 1), "lock slot")
-        _check(_is_number(token, 1 << EPOCH_SHIFT, (epoch << EPOCH_SHIFT) + index), "token")
-        _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "hold")
-        _check(_is_number(granted_at, 0, time) and _is_number(granted, 1, index), "lock grant")
+        _check(is_number(slot, 0, lock.permits - 1), "lock slot")
+        _check(is_number(token, 1 << EPOCH_SHIFT, (epoch << EPOCH_SHIFT) + index), "token")
+        _check(is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "hold")
+        _check(is_number(granted_at, 0, time) and is_number(granted, 1, index), "lock grant")
         hold = HoldRecord(name, id, request, session.owner, shared, slot, token, delay, value, granted_at, granted)
         other = taken.setdefault((name, slot), hold)
         _check(other is hold or (shared and other.shared and token == other.token), "slot (already taken)")
@@ -510,9 +507,9 @@ def _read_waiting(
         lock = _find_lock(locks, name, previous)
         session = _read_request(id, request, name, sessions)
         _check(type(shared) is bool and (not shared or lock.permits == 1), "lock request mode")
-        _check(_is_number(priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX), "lock request priority")
-        _check(_is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "waiting request")
-        _check(_is_number(requested_at, 0, time) and _is_number(requested, 1, index), "lock request age")
+        _check(is_number(priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX), "lock request priority")
+        _check(is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "waiting request")
+        _check(is_number(requested_at, 0, time) and is_number(requested, 1, index), "lock request age")
         lock.queue.append(
             Waiting(name, id, request, session.owner, shared, priority, delay, value, requested_at, requested)
         )
@@ -520,15 +517,15 @@ def _read_waiting(
 
 
 def _read_closed(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 3 and _is_number(row[0], 1) and row[0] in state.sessions.by_opened, "transaction session")
+    _check(len(row) == 3 and is_number(row[0], 1) and row[0] in state.sessions.by_opened, "transaction session")
     opened, ceiling, exceptions = row
-    _check(_is_number(ceiling, 0) and type(exceptions) is tuple, "closed transactions")
-    _check(all(_is_number(number, 1, ceiling) for number in exceptions), "open transactions")
+    _check(is_number(ceiling, 0) and type(exceptions) is tuple, "closed transactions")
+    _check(all(is_number(number, 1, ceiling) for number in exceptions), "open transactions")
     state.transactions.closed[opened] = ceiling, exceptions
 
 
 def _read_decision(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == len(Decision._fields) and _is_number(row[-1], 0, commands.OPERATIONS_MAX), "decision")
+    _check(len(row) == len(Decision._fields) and is_number(row[-1], 0, commands.OPERATIONS_MAX), "decision")
     fields: _Row = (*row[:-1], tuple(next(rows, None) for _ in range(row[-1])))
     record = Decision(*fields)
     try:
@@ -539,7 +536,7 @@ def _read_decision(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(record.id not in state.transactions.records and type(record.pins) is tuple, "decision")
     _check(record.state in (INTENT, COMMITTED, ABORTED, IN_DOUBT), "decision")
     _check(record.owner == "" or commands.is_text(record.owner, commands.OWNER_BYTES_MAX), "decision")
-    _check(_is_number(record.since, 0, state.time) and _is_number(record.revision, 0, state.index), "decision age")
+    _check(is_number(record.since, 0, state.time) and is_number(record.revision, 0, state.index), "decision age")
     for pin in record.pins:
         _check(type(pin) is tuple and tuple(map(type, pin)) == (str, int, bool), "pin")
         _check(0 <= pin[1] < state.locks.permits(pin[0]), "pinned slot")
@@ -548,12 +545,12 @@ def _read_decision(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
 
 
 def _read_id_prefix(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 1 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "id prefix")
+    _check(len(row) == 1 and is_number(row[0], 1, commands.UNSIGNED_MAX), "id prefix")
     state.transactions.id_prefix = row[0]
 
 
 def _read_evicted(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 2 and _is_number(row[0], 0) and _is_number(row[1], 0, state.time), "evicted commits")
+    _check(len(row) == 2 and is_number(row[0], 0) and is_number(row[1], 0, state.time), "evicted commits")
     state.transactions.outcomes.untracked, state.transactions.outcomes.horizon = row
 
 
@@ -561,12 +558,12 @@ def _read_commits(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(tuple(map(type, row)) == (str, int, int, bytes), "block of commits")
     block, kept = outcomes.CommitBlock(*row), state.transactions.outcomes
     _check(commands.fits(f"{block.stem}-1", commands.TRANSACTION_ID) and row[:2] not in kept.blocks, "block of commits")
-    _check(_is_number(block.first, 0) and _is_number(block.time, 0, state.time), "block of commits")
+    _check(is_number(block.first, 0) and is_number(block.time, 0, state.time), "block of commits")
     kept.put(block)
 
 
 def _read_floor(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 2 and _is_number(row[0], 1) and _is_number(row[1], 0), "session floor")
+    _check(len(row) == 2 and is_number(row[0], 1) and is_number(row[1], 0), "session floor")
     kept = state.transactions.outcomes
     (kept.live_floors if row[0] in state.sessions.by_opened else kept.ended_floors)[row[0]] = row[1]
 
@@ -579,8 +576,8 @@ def _read_roster(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
 
 
 def _read_ttl(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == 5 and _is_number(row[0], 1, commands.UNSIGNED_MAX), "TTL session")
-    _check(all(_is_number(number, 1) for number in row[1:4]) and _is_number(row[4], 0, TIME_MAX), "ttl")
+    _check(len(row) == 5 and is_number(row[0], 1, commands.UNSIGNED_MAX), "TTL session")
+    _check(all(is_number(number, 1) for number in row[1:4]) and is_number(row[4], 0, TIME_MAX), "ttl")
     id, ttl, locks = (row[0], row[1]), Ttl(*row[2:]), state.locks
     request = locks.hold(*id) if ttl.ends_at else locks.waiting(*id)
     _check(request is not None and id not in locks.ttls.records, "TTL request")
@@ -597,14 +594,14 @@ def _read_move(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
 
 
 def _read_gate(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
-    _check(len(row) == len(Gate._fields) and all(_is_number(number, 0) for number in row), "gate")
+    _check(len(row) == len(Gate._fields) and all(is_number(number, 0) for number in row), "gate")
     state.locks.gate = Gate(*row)
 
 
 def _read_cache(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 1 + len(CacheState._fields) and type(row[0]) is str, "lock cache")
     lock, cache = state.locks.record(row[0]), CacheState(*row[1:])
-    _check(lock is not None and _is_number(cache.recall_ends, 0, TIME_MAX), "cached lock")
+    _check(lock is not None and is_number(cache.recall_ends, 0, TIME_MAX), "cached lock")
     assert lock is not None
     queued = [(waiting.session, waiting.request) for waiting in lock.queue]
     for ids, known in ((cache.holds, list(lock.holders)), (cache.attempts, queued)):

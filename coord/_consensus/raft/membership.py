@@ -91,9 +91,6 @@ class Membership:
         members = {**self.members, name: record}
         return replace(self, members={each: members[each] for each in sorted(members)})
 
-    def with_incarnation(self, name: str, incarnation: int) -> Membership:
-        return self.with_record(name, replace(self.members[name], incarnation=incarnation))
-
     def without(self, name: str) -> Membership:
         return replace(self, members={each: record for each, record in self.members.items() if each != name})
 

@@ -228,10 +228,10 @@ class Caller:
         """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""
         return sorted({name for _, name, kind in self._waiting_for_start.copy() if name and kind == served})
 
-    def at_each_start(self, act: Callable[[Loop], None], activity: str = "", *, served: bool = False) -> None:
+    def at_each_start(self, act: Callable[[Loop], None], activity: str = "") -> None:
         """Call `act` like `when_started`, and again after each restart and in each forked child."""
-        self.when_started(act, activity, served=served)
-        self.register(_AtEachStart(self, act, activity, served), keep=True)
+        self.when_started(act, activity)
+        self.register(_AtEachStart(self, act, activity), keep=True)
 
     @property
     def is_deferred(self) -> bool:
@@ -518,10 +518,9 @@ class _AtEachStart:
     caller: Caller
     act: Callable[[Loop], None]
     activity: str
-    served: bool
 
     def _carry_over(self, forked: bool) -> None:
-        self.caller.when_started(self.act, self.activity, served=self.served)
+        self.caller.when_started(self.act, self.activity)
 
 
 class HasCaller(Protocol):

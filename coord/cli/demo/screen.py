@@ -20,7 +20,6 @@ class Screen:
     def __init__(self) -> None:
         self._started_at = clock()
         self._canvas = Canvas(sys.stdout)
-        self.live = self._canvas.live
         self._rows: Sequence[Sequence[str]] = ()
         self._footer = ""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import msgpack
@@ -39,7 +40,7 @@ def test_a_group_starts_with_voters_of_unknown_incarnation() -> None:
     membership = membership_of({"c": "tcp://c", "a": "tcp://a"})
     assert membership.voters == ("a", "c")
     assert membership.group_number == 0
-    seen = membership.with_incarnation("c", 9)
+    seen = membership.with_record("c", replace(membership.members["c"], incarnation=9))
     assert (seen.members["c"].incarnation, seen.members["a"].incarnation) == (9, 0)
     assert membership.members["c"].incarnation == 0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -610,7 +611,7 @@ def memberships(draw: Any) -> Membership:
         for other in draw(st.lists(st.sampled_from(NAMES), max_size=2)):
             record = membership.members.get(other)
             if record is not None and not record.incarnation:
-                membership = membership.with_incarnation(other, index + 2)
+                membership = membership.with_record(other, replace(membership.members[other], incarnation=index + 2))
             elif record is not None and record.promote and not membership.outgoing:
                 membership = promoted(membership, other)
         if membership.outgoing and draw(st.booleans()):

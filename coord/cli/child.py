@@ -122,11 +122,19 @@ def find(command: str) -> None:
 class Child:
     """A running command. The constructor raises CommandError if the command cannot be started."""
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], kill_at: float) -> None:
+        """Start the command. `kill_at` is its first deadline, as for `set_kill_deadline`."""
         self.started_at = clock()
         self._group = 0
         self._code: int | None = None
-        self._deadline = math.inf
+        self._deadline, kill_on_parent_exit = kill_at, _kill_on_parent_exit(os.getpid())
+
+        def before_exec() -> None:
+            # The child sends the deadline itself, because this process may be paused as soon as it has forked.
+            self._watchdog.set_deadline(kill_at, os.getpid())
+            if kill_on_parent_exit is not None:
+                kill_on_parent_exit()
+
         try:
             self._watchdog = _Watchdog()
             try:
@@ -134,7 +142,7 @@ class Child:
                     command,
                     env={**os.environ, **environment},
                     start_new_session=True,
-                    preexec_fn=_kill_on_parent_exit(os.getpid()),
+                    preexec_fn=before_exec,
                 )
             except OSError:
                 self._watchdog.stop()

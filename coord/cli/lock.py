@@ -152,9 +152,9 @@ def run(args: argparse.Namespace) -> int:
     find(args.command[0])
     timeout = _ANSWER_SECONDS if args.no_wait else args.timeout
 
-    def start(token: int, sequencer: str) -> Child:
+    def start(token: int, sequencer: str, kill_at: float) -> Child:
         names = {"COORD_LOCK_NAME": args.name, "COORD_LOCK_TOKEN": str(token), "COORD_SEQUENCER": sequencer}
-        return Child(args.command, names)
+        return Child(args.command, names, kill_at)
 
     with Signals() as signals, ExitStack() as stack:
         with signals.interrupting():

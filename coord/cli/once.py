@@ -127,10 +127,10 @@ class _CommandRun:
         if outcome != RAN:
             raise _NothingToDo(_WHY_NOT[outcome])
 
-    def start(self, token: int, sequencer: str) -> Child:
+    def start(self, token: int, sequencer: str, kill_at: float) -> Child:
         period, self._started_at = self._period, time.monotonic()
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
-        return Child(self._command, names)
+        return Child(self._command, names, kill_at)
 
     def end(self, code: int) -> None:
         """Record the command's exit code. If the group is unavailable, retry until a timeout or a termination signal.

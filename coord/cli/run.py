@@ -111,9 +111,9 @@ def run_if_leader(args: argparse.Namespace) -> int:
 def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
     """Wait to be elected, and run the command once."""
 
-    def start(token: int, sequencer: str) -> Child:
+    def start(token: int, sequencer: str, kill_at: float) -> Child:
         names = {"COORD_ELECTION": args.election, "COORD_TOKEN": str(token), "COORD_SEQUENCER": sequencer}
-        return Child(args.command, names)
+        return Child(args.command, names, kill_at)
 
     with ExitStack() as stack:
         with signals.interrupting():

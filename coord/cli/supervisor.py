@@ -54,7 +54,7 @@ The command can use the terminal, but without job control."""
 #: The termination reason when this process receives a signal.
 _SIGNALLED = "coord received a signal"
 #: Starts the command, given the fencing token and the sequencer.
-Start = Callable[[int, str], Child]
+Start = Callable[[int, str, float], Child]
 
 
 def add_grace(parser: argparse.ArgumentParser) -> None:
@@ -219,12 +219,11 @@ class Supervisor:
             self._listen(clock())  # the hold may have ended in the meantime
             if not self._wait_for_grant():
                 return CommandResult(None)
-            child = self._start(self._hold.token, self._hold.sequencer)
+            child = self._start(self._hold.token, self._hold.sequencer, self._hold.kill_at)
         except CommandError:
             self._release()
             raise
         try:
-            child.set_kill_deadline(self._hold.kill_at)
             self._holding(self._hold.token)
             code = self._supervise(child)
         finally:

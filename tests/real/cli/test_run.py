@@ -301,6 +301,21 @@ def test_the_command_does_not_outlive_the_lease_of_a_paused_supervisor(
     assert "was at risk" in started.process.errors
 
 
+def test_the_command_has_a_deadline_even_if_the_supervisor_does_nothing_after_the_start() -> None:
+    program = """
+import time
+from coord._platform.clock import clock
+from coord.cli.child import Child
+
+child = Child(["sleep", "60"], {}, clock() + 0.1)
+while (code := child.ended()) is None:
+    time.sleep(0.01)
+print(code)
+"""
+    printed = subprocess.check_output([sys.executable, "-c", program], env=environment(), timeout=2 * MAX_WAIT)
+    assert int(printed) == 128 + signal.SIGKILL
+
+
 def test_background_processes_end_with_the_command(
     node: ScriptedNode, journal: Journal, start: Start, workdir: Path
 ) -> None:

@@ -25,6 +25,13 @@ from coord._platform.clock import clock
 _BUSY_SECONDS = 3.0
 _POLL_SECONDS = 0.02
 
+_has_run_handlers = False
+
+
+def is_exiting() -> bool:
+    """Return whether the main thread has ended, or is running the exit handlers."""
+    return _has_run_handlers or not threading.main_thread().is_alive()
+
 
 def before_executors_close(hook: Callable[[], None]) -> None:
     """Call `hook` when the main thread has ended, while executors still accept work. Forked children inherit it."""
@@ -34,12 +41,14 @@ def before_executors_close(hook: Callable[[], None]) -> None:
 
 def run_exit_handlers() -> bool:
     """Run and unregister the `atexit` handlers, before executors close. Return False if that is not safe yet."""
+    global _has_run_handlers
     # Before Python 3.13, a child of `multiprocessing` has its parent's handlers, and starts its own exit earlier.
     if util.is_exiting() or not has_application_ended():
         return False
     # This handler waits for all children, and those of a process pool end only when it closes.
     join_children = util._exit_function  # type: ignore[attr-defined]
     atexit.unregister(join_children)
+    _has_run_handlers = True
     atexit._run_exitfuncs()
     atexit.register(join_children)
     return True

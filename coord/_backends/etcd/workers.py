@@ -12,6 +12,7 @@ from typing import Any
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
+from coord._platform.exit_threads import is_exiting
 from coord._platform.logs import Log
 from coord._platform.threads import awaited
 from coord.transports.poller import Poller
@@ -73,7 +74,7 @@ class Workers:
         self._failed_starts = 0
 
     def _start_failed(self, error: RuntimeError) -> None:
-        if not self._size and not threading.main_thread().is_alive():
+        if not self._size and is_exiting():
             # Python 3.12 starts no threads during its shutdown, when `atexit` handlers still write and stop clients.
             self._failed_starts = 0
             self._run_in_place()

@@ -14,6 +14,7 @@ from coord._features.calls.revocation import revoke
 from coord._features.hold import Hold, request_of
 from coord._features.jobs.invocation import JobInvocation
 from coord._platform import threads
+from coord.aio import schedule
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -59,7 +60,10 @@ def after(monkeypatch, owner, name, action):
 
 
 @pytest.mark.parametrize("kind", ["schedule", "on_elected", "on_leader", "shards"])
-def test_a_function_that_waits_for_a_blocked_event_loop_does_not_start(kind, granted):
+def test_a_function_that_waits_for_a_blocked_event_loop_does_not_start(kind, granted, monkeypatch):
+    # The event loop blocks just after it has answered the scheduler's ping.
+    monkeypatch.setattr(schedule._AsyncSchedule, "is_responsive", lambda *arguments: True)
+
     async def main():
         async def work(hold, reason=None):
             calls.append(hold)

@@ -11,6 +11,7 @@ import pytest
 
 import coord
 from cli.harness import error_line, run, run_process
+from coord._backends.settings import Settings
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, caller_of
 from coord._member import leader_tasks
@@ -33,7 +34,7 @@ def test_attaching_does_not_wait_for_a_session(tmp_path, monkeypatch, voters, tt
     with start(tmp_path, address, voters=voters) as worker:
         worker.config["key"] = 1
         monkeypatch.setattr(Caller, "await_session", lambda *_: pytest.fail("the command waited for a session"))
-        with attach(address, None, group=None, key=None, allowed=None) as attached:
+        with attach(Settings(endpoints=address), None) as attached:
             assert caller_of(attached.client).options.session_ttl == ttl
 
 
@@ -49,7 +50,7 @@ def test_a_command_does_not_warn_about_the_ttl_that_it_replaces(tmp_path, monkey
     address = next(free_addresses())
     with start(tmp_path, address, voters=3) as worker:
         worker.config["key"] = 1
-        attach(address, None, group=None, key=None, allowed=None).close()
+        attach(Settings(endpoints=address), None).close()
     logs.flush(MAX_WAIT)
     assert "cannot open a session" not in caplog.text
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from datetime import datetime
@@ -45,17 +46,23 @@ def runs(server):
     return [(int(pid), datetime.fromisoformat(due).timestamp()) for pid, due in found]
 
 
-def check_each_due_time_runs_once(server, migrated):
+def check_each_due_time_runs_once(server, data, migrated):
     """migrated: the text that the application prints when it has migrated."""
 
-    def consecutive_runs_in_several_workers():
+    def all_workers_serve():
+        (job,) = json.loads(run("-m", "coord", "job", "ls", "-d", str(data), "-o", "json"))
+        return len(job["workers"]) == 3
+
+    def consecutive_runs():
         # An overloaded machine may skip a due time, because only the newest one runs.
-        found = runs(server)
-        times = {due for _, due in found}
-        return len({pid for pid, _ in found}) > 1 and any({due + 1, due + 2} <= times for due in times)
+        times = {due for _, due in runs(server)[before:]}
+        return any({due + 1, due + 2} <= times for due in times)
 
     # No request is sent before this: idle workers must run the job too.
-    until(consecutive_runs_in_several_workers, "three consecutive due times have run")
+    until(lambda: runs(server), "the job runs")
+    until(all_workers_serve, "all workers serve")
+    before = len(runs(server))
+    until(consecutive_runs, "three consecutive due times have run")
     served = until(server.get, "the result is served")
     until(lambda: f"ran the job for {served['due']}" in server.log(), "the served result comes from a run")
     pids, times = zip(*runs(server), strict=True)
@@ -70,7 +77,7 @@ def check_each_due_time_runs_once(server, migrated):
 def test_fastapi_under_uvicorn(fastapi_app):
     command = ["uvicorn", "main:app", "--app-dir", str(fastapi_app), "--uds", "{socket}", "--workers", "3"]
     with Server(fastapi_app, *command) as server:
-        check_each_due_time_runs_once(server, "migrated the schema")
+        check_each_due_time_runs_once(server, fastapi_app / "data", "migrated the schema")
 
 
 @pytest.mark.parametrize("flags", [[], pytest.param(["--preload"], marks=pytest.mark.slow)], ids=["default", "preload"])
@@ -82,7 +89,7 @@ def test_django_under_gunicorn(django_app, flags):
     with Server(django_app, *command, variables=variables) as server:
         until(lambda: runs(server), "the job runs")
         assert "sessions/clear" in run("manage.py", "coord", "job", "ls", directory=django_app)
-        check_each_due_time_runs_once(server, "Applying sessions.0001_initial")
+        check_each_due_time_runs_once(server, django_app / "coord-data", "Applying sessions.0001_initial")
 
 
 @pytest.mark.slow

@@ -171,9 +171,9 @@ def test_a_process_may_choose_its_name(opened: Opener) -> None:
 
 
 def test_a_long_name_is_truncated(opened: Opener) -> None:
-    first = opened("n" * 63)
-    assert first.name == f"{'n' * 54}"[: 54 - len(f"-{os.getpid()}")] + f"-{os.getpid()}"
-    assert first.status().leader == "n" * 63
+    first = opened(name := f"a{'n' * 61}z")
+    assert len(first.name) == 54 and first.name.startswith("ann") and first.name.endswith(f"nnz-{os.getpid()}")
+    assert first.status().leader == name
 
 
 def test_open_takes_the_arguments_of_a_node() -> None:

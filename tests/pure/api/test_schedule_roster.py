@@ -1,6 +1,7 @@
 """The order in which the workers of a schedule try to start its runs."""
 
 from collections import Counter
+from types import SimpleNamespace
 
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
@@ -45,4 +46,5 @@ def test_only_workers_that_declare_the_timetable_and_do_not_decline_it_count():
     values = {"b": [["job/1", "other/1", {"declined": [0]}]], "c": [["job/2"]], "d": [["job/1", "job/part/3"]]}
     roster = roster_of("a", values)
     assert [roster.rank(one)[1] for one in ("job/1", "other/1", "new/1")] == [2, 2, 1]
-    assert roster.differing({"job": "job/1", "other": "other/1"}) == {"job": {"c"}}
+    own = {name: SimpleNamespace(definition=f"{name}/1") for name in ("job", "other")}
+    assert roster.differing(own) == {"job": {"c"}}

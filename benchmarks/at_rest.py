@@ -14,10 +14,10 @@ from pathlib import Path
 from shutil import copytree, ignore_patterns
 
 import coord
+from benchmarks import calls
 from benchmarks.processes import Ports, temporary_directory, usage_of
 from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
-from coord.cli import load
 
 IDLE_SECONDS, SETTLE_SECONDS = 15.0, 3.0
 ENTRIES, STARTS = 100_000, 5
@@ -55,7 +55,7 @@ def start(directory: Path, in_flight: int) -> None:
     """
     options, took = coord.Options(snapshot_entries=1 << 30, snapshot_bytes=1 << 40), []
     with coord.Node(data_dir=directory / "filled", options=options, registry=None) as node:
-        load.pipelined(load.async_puts(load.CoordTarget(node)), in_flight, calls=ENTRIES)
+        calls.pipelined(calls.async_puts(calls.CoordTarget(node)), in_flight, calls=ENTRIES)
         for number in range(STARTS):
             copytree(directory / "filled", directory / str(number), ignore=ignore_patterns("*.sock"))
     os.sync()
@@ -73,7 +73,7 @@ def start(directory: Path, in_flight: int) -> None:
 def main() -> None:
     with temporary_directory() as directory:
         idle(directory)
-        for in_flight in (load.WINDOW, 1):
+        for in_flight in (calls.WINDOW, 1):
             start(directory / f"log-{in_flight}", in_flight)
 
 

@@ -1,7 +1,7 @@
 """The load generator: `python -m benchmarks.load MODULE SETTINGS` executes JSON requests from stdin, one per line.
 
 For an embedded library, this process is also a member. For a system with servers, it has one client per server that it
-calls. The load patterns and the timing code are in `coord.cli.load`.
+calls. The load patterns and the timing code are in `coord.cli.load` and `benchmarks.calls`.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
+from benchmarks import calls
+from benchmarks.calls import WINDOW, async_puts, local_reads, mixed, shared_lock, to_json
 from benchmarks.systems import Client
 from coord.cli import load
 
@@ -28,22 +30,16 @@ _SUMMED = 10_000_000
 def one_lock(client: Client, *, own: bool, cached: bool) -> load.Call:
     """Return a call that acquires and releases a lock. With `own`, only this process uses the lock."""
     name = f"worker/{os.getpid()}" if own else "common"
-    lock = client.cached_lock(name) if cached else client.lock(name)
-
-    def call(_: int) -> None:
-        with lock:
-            pass
-
-    return call
+    return load.lock_pair(client.cached_lock(name) if cached else client.lock(name))
 
 
 CALLS: dict[str, Callable[[Client], load.Call]] = {
     "put": load.puts,
     "read": load.reads,
-    "local read": load.local_reads,
-    "mixed": load.mixed,
+    "local read": local_reads,
+    "mixed": mixed,
     "own lock": load.own_lock,
-    "shared lock": load.shared_lock,
+    "shared lock": shared_lock,
     "worker lock": partial(one_lock, own=True, cached=False),
     "cached worker lock": partial(one_lock, own=True, cached=True),
     "cached shared lock": partial(one_lock, own=False, cached=True),
@@ -51,20 +47,20 @@ CALLS: dict[str, Callable[[Client], load.Call]] = {
 
 
 def closed_loop(client: Client, call: str, callers: int, seconds: float) -> Any:
-    return load.closed_loop(lambda: CALLS[call](client), callers, seconds).to_json()
+    return to_json(load.closed_loop(lambda: CALLS[call](client), callers, seconds))
 
 
 def open_loop(client: Client, call: str, rate: float, callers: int, seconds: float) -> Any:
-    return load.open_loop(lambda: CALLS[call](client), rate, callers, seconds).to_json()
+    return to_json(load.open_loop(lambda: CALLS[call](client), rate, callers, seconds))
 
 
 def pipelined(client: Client, seconds: float) -> Any:
-    return load.pipelined(load.async_puts(client), load.WINDOW, seconds).to_json()
+    return to_json(calls.pipelined(async_puts(client), WINDOW, seconds))
 
 
 def fan_out(client: Client, seconds: float) -> Any:
-    with load.fan_out(client) as call:
-        return load.closed_loop(lambda: call, 1, seconds).to_json()
+    with calls.fan_out(client) as call:
+        return to_json(load.closed_loop(lambda: call, 1, seconds))
 
 
 @contextmanager
@@ -114,7 +110,7 @@ def between_work(client: Client, threads: int, seconds: float) -> Any:
             put(len(took))
             took.add([time.perf_counter() - began])
             time.sleep(0.05)
-    return load.Result(seconds, took).to_json()
+    return to_json(load.Result(seconds, took))
 
 
 def as_worker(client: Client, call: str, start: float, offset: float, interval: float, seconds: float) -> Any:
@@ -134,7 +130,7 @@ def as_worker(client: Client, call: str, start: float, offset: float, interval: 
         due += interval
     result = load.Result(time.time() - start, load.Histogram())
     result.took.add(took)
-    return result.to_json()
+    return to_json(result)
 
 
 def moments(client: Client, calls: int) -> Any:
@@ -149,7 +145,7 @@ def moments(client: Client, calls: int) -> Any:
 
 def fill(client: Client, entries: int, keys: int) -> Any:
     """Write `entries` entries, spread over `keys` keys."""
-    return load.pipelined(load.async_puts(client, keys), load.WINDOW, calls=entries).to_json()
+    return to_json(calls.pipelined(async_puts(client, keys), WINDOW, calls=entries))
 
 
 ORDERS: dict[str, Callable[..., Any]] = {

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from benchmarks.calls import from_json, joined
 from benchmarks.processes import LoadProcess, Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.redis import Redis, RedisWithoutSyncs
@@ -29,7 +30,7 @@ def _run(workers: list[LoadProcess], call: str, seconds: float, step: float = 0.
             pool.submit(worker.ask, "as worker", at="a", offset=step * number, **order)
             for number, worker in enumerate(workers)
         ]
-    return Result.joined(Result.from_json(answer.result()) for answer in answers)
+    return joined(from_json(answer.result()) for answer in answers)
 
 
 def _measure(workers: list[LoadProcess], seconds: float) -> tuple[float, float, float]:

@@ -13,6 +13,7 @@ from statistics import median
 from typing import Any
 
 from benchmarks import calibrate
+from benchmarks.calls import merge
 from benchmarks.systems import Group
 from benchmarks.workloads import DEPLOYED, WORKLOADS, Figure, Workload
 from coord.cli.load import VALUE_BYTES, Histogram
@@ -38,8 +39,8 @@ class Found:
 
     def calibrate(self, directory: Path) -> None:
         """Sample the machine's sync and round-trip times. They vary over time, so this is called in every round."""
-        self._sync.merge(calibrate.sync(directory, 100))
-        self._round_trip.merge(calibrate.round_trip(400))
+        merge(self._sync, calibrate.sync(directory, 100))
+        merge(self._round_trip, calibrate.round_trip(400))
 
     @property
     def floors(self) -> dict[str, Histogram]:
@@ -92,7 +93,7 @@ def _summary(measurements: list[Figure]) -> dict[str, Any]:
     failed = 0
     for measurement in measurements:
         if measurement.load is not None:
-            took.merge(measurement.load.took)
+            merge(took, measurement.load.took)
             failed += measurement.load.failed.total()
     return {
         "value": median(measurement.value for measurement in measurements),

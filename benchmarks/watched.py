@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.__main__ import say
+from benchmarks.calls import from_json
 from benchmarks.processes import Failed, Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.embedded_coord import Coord
 from coord._client.counters import Counters
-from coord.cli.load import Result
 
 #: The statements with which the background thread updates a metric.
 COUNTS = {"a counter": "counters.iterations += 1", "a histogram": "counters.fsync.add(0.002)"}
@@ -100,7 +100,7 @@ def measure(group: WatchedCoord, arguments: argparse.Namespace, rate: float) -> 
     with ExitStack() as stack:
         scrapers = [stack.enter_context(Scraper(port, rate)) for port in group.metrics.values()] if rate else []
         answer = group.ask(leader, "closed loop", call="put", callers=arguments.callers, seconds=arguments.seconds)
-    result = Result.from_json(answer)
+    result = from_json(answer)
     return result.rate, sum(scraper.fetched for scraper in scrapers) / len(group.metrics) / result.seconds
 
 

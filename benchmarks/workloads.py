@@ -15,6 +15,7 @@ from functools import partial
 from statistics import median
 from typing import Any
 
+from benchmarks.calls import from_json, joined
 from benchmarks.processes import ANSWER_SECONDS, ROOT, Failed
 from benchmarks.systems import Embedded, Group, Terms
 from coord.cli.load import Histogram, Result
@@ -98,7 +99,7 @@ def _load(do: str, *, follower: bool = False, **order: Any) -> Measure:
         if plan.spread and isinstance(group, Embedded) and order.get("callers", 1) >= len(group.running):
             result = _spread(group, do, seconds=plan.seconds, **order)
         else:
-            result = Result.from_json(group.ask(at, do, seconds=plan.seconds, **order))
+            result = from_json(group.ask(at, do, seconds=plan.seconds, **order))
         return _rate_and_costs(group, result, before)
 
     return measure
@@ -130,7 +131,7 @@ def _all_workers(call: str, *, low_rate: bool = False) -> Measure:
                 pool.submit(worker.ask, "as worker", at=at, offset=step * number, **order)
                 for number, (at, worker) in enumerate(workers)
             ]
-        result = Result.joined(Result.from_json(answer.result()) for answer in answers)
+        result = joined(from_json(answer.result()) for answer in answers)
         measurement = _rate_and_costs(group, result, before)
         # The histogram is exact to within 1 %.
         if (fastest := result.took.quantile(0)) < 0.99 * group.terms.delay and not call.startswith("cached"):
@@ -183,7 +184,7 @@ def _spread(group: Group, do: str, callers: int, **order: Any) -> Result:
     shares = [len(range(place, callers, len(members))) for place in range(len(members))]
     with ThreadPoolExecutor(len(members)) as waits:
         answers = waits.map(lambda at, share: group.ask(at, do, callers=share, **order), members, shares)
-        return Result.joined([Result.from_json(answer) for answer in answers])
+        return joined([from_json(answer) for answer in answers])
 
 
 def _costs(group: Group) -> tuple[float | None, float | None]:
@@ -230,7 +231,7 @@ def _busy_hosts(group: Group, plan: Plan) -> Figure:
     order = {"threads": 1, "seconds": 2 * plan.seconds}
     with ThreadPoolExecutor(len(group.running)) as waits:
         answers = waits.map(lambda at: group.ask(at, "between work", **order), group.running)
-        result = Result.joined([Result.from_json(answer) for answer in answers])
+        result = joined([from_json(answer) for answer in answers])
     return Figure(1000 * result.took.quantile(0.5), result)
 
 
@@ -253,7 +254,7 @@ def _gap(after: float, disturb: Callable[[Group, str], None], heal: Callable[[Gr
             time.sleep(GAP_BEFORE)
             try:
                 disturb(group, leader)
-                result = Result.from_json(answer.result())
+                result = from_json(answer.result())
             finally:
                 heal(group, leader)
         return Figure(1000 * result.gap, result)

@@ -17,15 +17,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
+from benchmarks.calls import Target
 from benchmarks.processes import LoadProcess, Ports, Process
-from coord.cli.load import LoadTarget
 
 MEMBERS = ("a", "b", "c")
 #: Seconds to wait for a group to elect a leader. A JVM is slow to start.
 READY_SECONDS = 60.0
 
 
-class Client(LoadTarget):
+class Client(Target):
     """A client of one member of a system."""
 
     def cached_lock(self, name: str) -> AbstractContextManager[object]:

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import coord
+from benchmarks.calls import CoordTarget
 from benchmarks.processes import Ports
 from benchmarks.systems import Client, Embedded, MemberClient, Terms
-from coord.cli.load import CoordTarget
 
 
 class CoordClient(CoordTarget, MemberClient):

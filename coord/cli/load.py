@@ -1,10 +1,10 @@
 """Generates load on a group from local threads, and measures throughput and latency.
 
-There are three load models. In `closed_loop`, each caller waits for its response before it calls again. In `pipelined`,
-one thread keeps many writes in flight. In `open_loop`, calls start at a fixed rate regardless of earlier responses, as
-requests to a service do. Only `open_loop` measures a stall as users experience it.
+There are two load models. In `closed_loop`, each caller waits for its response before it calls again. In `open_loop`,
+calls start at a fixed rate regardless of earlier responses, as requests to a service do. Only `open_loop` measures a
+stall as users experience it.
 
-The scripts in `benchmarks/` also use this module, and add the processes, ports, other systems and output.
+The scripts in `benchmarks/` also use this module, and add more workloads, the processes, other systems and output.
 """
 
 from __future__ import annotations
@@ -15,23 +15,15 @@ import math
 import threading
 import time
 from array import array
-from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
+from collections import Counter
+from collections.abc import Callable, Iterable, Sized
 from dataclasses import dataclass, field
-from typing import Any
 
-from coord._client.watches import Event
 from coord._features.coordinator import Coordinator
 
 VALUE_BYTES = 256
 #: Number of keys, 8 bytes each, that are written and read in round-robin order.
 KEYS = 1000
-#: Number of writes in flight when pipelining.
-WINDOW = 512
-#: Number of watchers in `fan_out`, which waits until each has received a write.
-WATCHERS = 100
-#: Seconds that `fan_out` waits for a watcher to be notified.
-NOTIFY_SECONDS = 30.0
 
 #: A caller that waits for its next call checks at this interval whether another caller has failed.
 _POLL_SECONDS = 0.1
@@ -50,48 +42,34 @@ class Histogram:
 
     def __init__(self) -> None:
         #: Call counts by bucket index. Each bucket's upper bound is 2% above the previous bound.
-        self._buckets: Counter[int] = Counter()
+        self.buckets: Counter[int] = Counter()
         self.longest = 0.0
 
     def add(self, seconds: Iterable[float]) -> None:
         log, width = math.log, self._WIDTH
         for duration in seconds:
             # Two readings of a clock may be equal, and 0 has no logarithm.
-            self._buckets[math.floor(log(max(duration, 1e-9)) / width)] += 1
+            self.buckets[math.floor(log(max(duration, 1e-9)) / width)] += 1
             self.longest = max(self.longest, duration)
 
-    def merge(self, other: Histogram) -> None:
-        self._buckets.update(other._buckets)
-        self.longest = max(self.longest, other.longest)
-
     def __len__(self) -> int:
-        return self._buckets.total()
+        return self.buckets.total()
 
     def within(self, seconds: float) -> int:
         """Return the number of calls that took at most `seconds`."""
         last = math.log(max(seconds, 1e-9)) / self._WIDTH - 0.5
-        return sum(count for bucket, count in self._buckets.items() if bucket <= last)
+        return sum(count for bucket, count in self.buckets.items() if bucket <= last)
 
     def quantile(self, fraction: float) -> float:
         """Return the latency at the quantile `fraction`, or 0 if there were no calls."""
         rank, seen = max(1, math.ceil(fraction * len(self))), 0
         if rank >= len(self):
             return self.longest
-        for bucket in sorted(self._buckets):
-            seen += self._buckets[bucket]
+        for bucket in sorted(self.buckets):
+            seen += self.buckets[bucket]
             if seen >= rank:
                 return min(math.exp((bucket + 0.5) * self._WIDTH), self.longest)
         raise AssertionError("the bucket counts do not add up to the total number of calls")
-
-    def to_json(self) -> dict[str, Any]:
-        return {"longest": self.longest, "buckets": sorted(self._buckets.items())}
-
-    @classmethod
-    def from_json(cls, found: Mapping[str, Any]) -> Histogram:
-        histogram = cls()
-        histogram._buckets.update({int(bucket): int(count) for bucket, count in found["buckets"]})
-        histogram.longest = float(found["longest"])
-        return histogram
 
 
 @dataclass
@@ -111,22 +89,6 @@ class Result:
     def rate(self) -> float:
         """The throughput, in responses per second."""
         return len(self.took) / self.seconds
-
-    @classmethod
-    def joined(cls, results: Iterable[Result]) -> Result:
-        """Combine the results of concurrent closed-loop runs. The `gap` field is not combined."""
-        whole = cls(0.0, Histogram())
-        for result in results:
-            whole.seconds = max(whole.seconds, result.seconds)
-            whole.took.merge(result.took)
-        return whole
-
-    def to_json(self) -> dict[str, Any]:
-        return {"seconds": self.seconds, "took": self.took.to_json(), "failed": dict(self.failed), "gap": self.gap}
-
-    @classmethod
-    def from_json(cls, found: Mapping[str, Any]) -> Result:
-        return cls(found["seconds"], Histogram.from_json(found["took"]), Counter(found["failed"]), found["gap"])
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -194,33 +156,6 @@ def open_loop(make: Callable[[], Call], rate: float, callers: int, seconds: floa
     return Result(ended - started_at, _histogram(took), sum(failed, Counter()), gap)
 
 
-def pipelined(
-    begin: Callable[[int], Callable[[], object]], window: int, seconds: float = math.inf, calls: float = math.inf
-) -> Result:
-    """Start calls from one thread, and wait for the oldest call only when `window` calls are in flight.
-
-    Stops after `seconds`, or after starting `calls` calls. `begin` starts a call and returns a function that waits for
-    its response. Responses are collected in order, and a call's latency lasts until its response is collected.
-    """
-    took = array("d")
-    in_flight: deque[tuple[float, Callable[[], object]]] = deque()
-
-    def finish() -> None:
-        since, wait = in_flight.popleft()
-        wait()
-        took.append(_clock() - since)
-
-    started_at, number = _clock(), 0
-    while number < calls and (now := _clock()) < started_at + seconds:
-        if len(in_flight) >= window:
-            finish()
-        in_flight.append((now, begin(number)))
-        number += 1
-    while in_flight:
-        finish()
-    return Result(_clock() - started_at, _histogram([took]))
-
-
 def _in_threads(
     make: Callable[[], Call], callers: int, work: Callable[[int, Call, float, Sized], None]
 ) -> tuple[float, float]:
@@ -282,24 +217,12 @@ class LoadTarget:
         """Write a key, and block until the write is committed."""
         raise NotImplementedError
 
-    def put_async(self, key: str, value: bytes) -> Callable[[], object]:
-        """Start a write, and return a function that waits for it."""
-        raise NotImplementedError
-
     def read(self, key: str) -> object:
         """Read a key linearizably."""
         raise NotImplementedError
 
-    def read_local(self, key: str) -> object:
-        """Read a key from the nearest replica, which may be stale."""
-        raise NotImplementedError
-
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         """Return a new, reusable lock handle."""
-        raise NotImplementedError
-
-    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
-        """Call `notified` with each new value of `key`. Returns a function that cancels the watch."""
         raise NotImplementedError
 
 
@@ -315,23 +238,11 @@ class CoordTarget(LoadTarget):
     def put(self, key: str, value: bytes) -> object:
         return self._config.put(self._prefix + key, value)
 
-    def put_async(self, key: str, value: bytes) -> Callable[[], object]:
-        return self._config.put_async(self._prefix + key, value).result
-
     def read(self, key: str) -> object:
         return self._config.get(self._prefix + key, linearizable=True)
 
-    def read_local(self, key: str) -> object:
-        return self._config.get(self._prefix + key)
-
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         return self._coordinator.lock(self._prefix + name, fenced=True)
-
-    def watch(self, key: str, callback: Callable[[bytes], object]) -> Callable[[], object]:
-        def forward(event: Event) -> None:
-            callback(event.value)
-
-        return self._config.watch(self._prefix + key, initial=False, conflate=False, callback=forward).close
 
 
 def value_of(number: int) -> bytes:
@@ -342,10 +253,6 @@ def key_of(number: int) -> str:
     return f"k{number:07}"
 
 
-def async_puts(target: LoadTarget, keys: int = KEYS) -> Callable[[int], Callable[[], object]]:
-    return lambda number: target.put_async(key_of(number % keys), value_of(number))
-
-
 def puts(target: LoadTarget) -> Call:
     return lambda number: target.put(key_of(number % KEYS), value_of(number))
 
@@ -354,49 +261,14 @@ def reads(target: LoadTarget) -> Call:
     return lambda number: target.read(key_of(number % KEYS))
 
 
-def local_reads(target: LoadTarget) -> Call:
-    return lambda number: target.read_local(key_of(number % KEYS))
-
-
-def mixed(target: LoadTarget) -> Call:
-    """Return a workload with nine linearizable reads per write."""
-    put, read = puts(target), reads(target)
-    counter = itertools.count()
-    return lambda number: read(number) if next(counter) % 10 else put(number)
-
-
 def own_lock(target: LoadTarget) -> Call:
     """Return a call that acquires and releases an uncontended lock."""
-    return _lock(target.lock(f"own/{threading.get_ident()}"))
+    return lock_pair(target.lock(f"own/{threading.get_ident()}"))
 
 
-def shared_lock(target: LoadTarget) -> Call:
-    """Return a call that acquires and releases a single lock that all callers contend for."""
-    return _lock(target.lock("shared"))
-
-
-def _lock(lock: contextlib.AbstractContextManager[object]) -> Call:
+def lock_pair(lock: contextlib.AbstractContextManager[object]) -> Call:
     def call(_: int) -> None:
         with lock:
             pass
 
     return call
-
-
-@contextlib.contextmanager
-def fan_out(target: LoadTarget, watchers: int = WATCHERS) -> Iterator[Call]:
-    """Yield a function that writes a key and blocks until all watchers are notified. Call it from one thread only."""
-    notified = threading.Semaphore(0)
-    closes = [target.watch("watched", lambda _: notified.release()) for _ in range(watchers)]
-
-    def call(number: int) -> None:
-        target.put("watched", value_of(number))
-        for missing in range(watchers, 0, -1):
-            if not notified.acquire(timeout=NOTIFY_SECONDS):
-                raise TimeoutError(f"{missing} of {watchers} watchers were not notified within {NOTIFY_SECONDS:g} s")
-
-    try:
-        yield call
-    finally:
-        for close in closes:
-            close()

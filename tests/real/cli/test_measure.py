@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import runpy
 import threading
 from collections import Counter
 from collections.abc import Callable
@@ -15,6 +16,10 @@ from hypothesis import strategies as st
 
 import coord
 from coord.cli import load
+from support.checkout import ROOT
+
+#: The workloads of the benchmarks, which are not installed with the package.
+extra = SimpleNamespace(**runpy.run_path(str(ROOT / "benchmarks" / "calls.py")))
 
 DURATIONS = st.lists(st.floats(1e-8, 1e3), min_size=1, max_size=200)
 
@@ -44,10 +49,10 @@ def test_the_maximum_is_exact_and_zero_if_empty() -> None:
 
 @given(DURATIONS, DURATIONS)
 def test_histograms_merge_and_round_trip_through_json(some: list[float], others: list[float]) -> None:
-    merged = histogram(some)
-    merged.merge(histogram(others))
-    sent = load.Histogram.from_json(json.loads(json.dumps(merged.to_json())))
-    assert merged.to_json() == sent.to_json() == histogram(some + others).to_json()
+    merged = extra.joined([load.Result(2.0, histogram(some)), load.Result(1.0, histogram(others))])
+    sent = extra.from_json(json.loads(json.dumps(extra.to_json(merged))))
+    whole = histogram(some + others)
+    assert (sent.seconds, sent.took.buckets, sent.took.longest) == (2.0, whole.buckets, whole.longest)
 
 
 class Clock:
@@ -138,25 +143,25 @@ def test_in_flight_calls_never_exceed_the_window() -> None:
         most = max(most, len(begun) - len(done))
         return lambda: done.append(number)
 
-    result = load.pipelined(begin, window=8, calls=100)
+    result = extra.pipelined(begin, window=8, calls=100)
     assert (begun, done, most, len(result.took)) == (list(range(100)), list(range(100)), 8, 100)
 
 
 @pytest.mark.parametrize(
-    "calls", [load.puts, load.reads, load.local_reads, load.mixed, load.own_lock, load.shared_lock]
+    "calls", [load.puts, load.reads, extra.local_reads, extra.mixed, load.own_lock, extra.shared_lock]
 )
 def test_every_load_can_be_put_on_a_group(calls: Callable[[load.LoadTarget], load.Call]) -> None:
     with coord.Node(registry=None) as node:
-        target = load.CoordTarget(node)
+        target = extra.CoordTarget(node)
         assert len(load.closed_loop(lambda: calls(target), callers=2, seconds=0.05).took) >= 2
-        written = calls in (load.puts, load.mixed)
+        written = calls in (load.puts, extra.mixed)
         assert bool(node.config) == written
 
 
 def test_a_fan_out_waits_for_every_watcher() -> None:
     told: list[bytes] = []
 
-    class Target(load.CoordTarget):
+    class Target(extra.CoordTarget):
         def watch(self, key: str, tell: Callable[[bytes], object]) -> Callable[[], object]:
             def both(value: bytes) -> None:
                 told.append(value)
@@ -165,7 +170,7 @@ def test_a_fan_out_waits_for_every_watcher() -> None:
             return super().watch(key, both)
 
     with coord.Node(registry=None) as node:
-        with load.fan_out(Target(node), watchers=5) as call:
+        with extra.fan_out(Target(node), watchers=5) as call:
             for number in range(3):
                 call(number)
                 assert told[-5:] == [load.value_of(number)] * 5
@@ -175,5 +180,5 @@ def test_a_fan_out_waits_for_every_watcher() -> None:
 
 def test_all_async_puts_are_applied() -> None:
     with coord.Node(registry=None) as node:
-        load.pipelined(load.async_puts(load.CoordTarget(node), keys=50), window=16, calls=200)
+        extra.pipelined(extra.async_puts(extra.CoordTarget(node), keys=50), window=16, calls=200)
         assert (len(node.config), node.config["k0000049"]) == (50, load.value_of(199))

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import time
 from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import NO_QUORUM, OK, USAGE, CommandError
 from coord.cli.control import add_node_arguments, add_timeout, client_of
-from coord.cli.output import print_json, table
+from coord.cli.output import local_time, print_json, table
 from coord.cli.reading import reader_of
 from coord.cli.status import UNKNOWN, for_json
 from coord.cli.subparsers import Subparsers
@@ -102,7 +101,7 @@ def history(args: argparse.Namespace) -> int:
 
 
 def _moment(at: float | None) -> str:
-    return UNKNOWN if at is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+    return UNKNOWN if at is None else local_time(at)
 
 
 def transfer(args: argparse.Namespace) -> int:

@@ -6,7 +6,6 @@ It only reads config keys and locks, so the member need not know about schedules
 from __future__ import annotations
 
 import argparse
-import time
 from typing import Any
 
 from coord._backends.control.client import Unreachable
@@ -18,7 +17,7 @@ from coord._consensus.wire.timetable import SCHEDULES, period_key
 from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
 from coord.cli.control import data_dir_of
 from coord.cli.job_store import ControlStore
-from coord.cli.output import complain, print_json, table
+from coord.cli.output import complain, local_time, print_json, table
 from coord.cli.reading import reader_of
 
 #: Record fields that only `coord job` reports.
@@ -105,13 +104,9 @@ def _entries(runs: list[tuple[JobSummary, Any]], schedules: dict[str, ScheduleSu
 
 def _run_row(run: JobSummary) -> list[str]:
     took = "-" if run.ended is None else f"{run.ended - run.began:.1f}s"
-    return [run.name, run.key, run.state, str(run.tries), run.by, _local(run.began), took, run.error or "-"]
+    return [run.name, run.key, run.state, str(run.tries), run.by, local_time(run.began), took, run.error or "-"]
 
 
 def _schedule_row(schedule: ScheduleSummary) -> list[str]:
     overdue = f"{schedule.overdue:.0f}s" if schedule.overdue > LATE_SECONDS else "-"
-    return [schedule.name, str(schedule.when), schedule.tz, _local(schedule.next), overdue]
-
-
-def _local(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
+    return [schedule.name, str(schedule.when), schedule.tz, local_time(schedule.next), overdue]

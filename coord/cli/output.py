@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import sys
+import time
 import unicodedata
 from collections.abc import Callable, Sequence
 from typing import Any, TextIO
@@ -58,6 +59,11 @@ def print_value(value: object) -> None:
 def show_value(value: Any) -> str:
     """Format a value on one line for display: a string as plain text, and other types as JSON."""
     return printable(value) if isinstance(value, str) else to_json(value)
+
+
+def local_time(seconds: float) -> str:
+    """Format a Unix time in this machine's time zone."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def table(

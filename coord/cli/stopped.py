@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import socket
 import threading
-import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
@@ -23,6 +22,7 @@ from coord._consensus.storage.directory import IDENTITY
 from coord._consensus.storage.offline import last_written, read_stopped
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.records import timestamp
+from coord.cli.output import local_time
 from coord.errors import StorageError
 
 #: A member that starts during a read replaces files, which looks like corruption. Real corruption fails every attempt.
@@ -43,7 +43,7 @@ class StoppedMember:
 
     def warning(self) -> str:
         """Return a warning that the data may be stale."""
-        moment = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(self.written_at))
+        moment = local_time(self.written_at)
         text = (
             f"Member {self.coordinator.name!r} is not reachable, so this data was read from {self.path!r} and may be "
             f"stale. It was last written at {moment} ({_ago(timestamp() - self.written_at)})."

@@ -1,4 +1,4 @@
-"""Formats messages, commands and states for simulation traces and golden test files.
+"""Formats messages and commands for simulation traces and golden test files.
 
 An entry is written as index/term, and a range of entries as first-last/term. For example, "4/2" is the entry at index 4
 in term 2. The text is only for display, and is never parsed.
@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Any
 
 from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, NOOP, Batch
-from coord._consensus.raft.log import RaftLog
 from coord._consensus.raft.membership import MemberRecord, Membership, placeholder_name
 from coord._consensus.raft.messages import (
     Append,
@@ -47,9 +46,7 @@ from coord._consensus.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from coord._consensus.raft.progress import PROBE, REPLICATE, Progress
 from coord._consensus.raft.roles import LEADER
-from coord._consensus.raft.state import RaftState
 from coord._consensus.wire.peer_messages import (
     AnyMessage,
     BootstrapMessage,
@@ -79,14 +76,6 @@ def describe_batch(batch: Batch) -> str:
     return f"{span}/{batch.term}{_KINDS[batch.kind]}"
 
 
-def describe_log(log: RaftLog) -> str:
-    """Describe the whole log, including the last durable index if some entries are not durable yet."""
-    start = [] if log.base == 0 else [f"(from {log.base}/{'?' if log.base_term is None else log.base_term})"]
-    batches = [describe_batch(batch) for batch in log.between(log.first_index, log.last_index)]
-    pending = [] if log.persisted == log.last_index else [f"(durable to {log.persisted})"]
-    return " ".join([*start, *batches, *pending]) or "empty"
-
-
 def describe_membership(membership: Membership) -> str:
     members = [name + _describe_status(member) for name, member in membership.members.items()]
     places = [f"the place of {placeholder_name(name)}" for name in membership.placeholders]
@@ -108,33 +97,8 @@ def _describe_status(member: MemberRecord) -> str:
     return text if member.incarnation else f"{text} (not yet seen)"
 
 
-def describe_progress(progress: Progress) -> str:
-    """Describe the leader's view of one follower."""
-    text = f"{progress.state} match {progress.match} next {progress.next}"
-    if progress.state == PROBE and progress.paused:
-        text += " paused"
-    if progress.state == REPLICATE and progress.inflight:
-        text += f" inflight {len(progress.inflight)}"
-    return text + (" disk-slow" if progress.disk_slow else "")
-
-
-def describe_core(core: RaftState) -> str:
-    """Describe a member's name, role, leader and log position in one line."""
-    text = f"{core.name} {core.role} term {core.term}"
-    if core.role != LEADER and core.leader is not None:
-        text += f" of {core.leader}"
-    if core.vote:
-        text += f" vote {core.vote}"
-    text += f" commit {core.commit} last {core.log.last_index}/{core.log.last_term}"
-    return text + (f" HALTED: {core.halted}" if core.halted else "")
-
-
 def describe_message(message: AnyMessage) -> str:
     return f"{type(message).__name__} term {message.term} {_MESSAGES[type(message)](message)}".rstrip()
-
-
-def describe_send(sender: str, send: Send) -> str:
-    return f"{sender} -> {send.to} {describe_message(send.message)}"
 
 
 def describe_command(command: Command) -> str:

@@ -1,5 +1,4 @@
-"""An in-memory disk for simulated members, which can misdirect writes and corrupt data. The real storage code runs on
-top of this disk.
+"""An in-memory disk for simulated members, which can misdirect writes. The real storage code runs on top of this disk.
 
 `SimDisk.view` tracks the data that is actually durable, so that checkers can compare it with what the storage reported.
 `SimStorage` is `DiskStorage` without its thread. The simulation decides when each sync completes.
@@ -19,7 +18,6 @@ from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.disk import DiskStorage, Group
 from coord._consensus.storage.records import RECORD_HEADER_BYTES
 from coord._consensus.storage.recovery import SEGMENT_PREFIX, is_segment_name
-from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
 from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk, NameChange
 
 #: Where a member keeps its data.
@@ -80,7 +78,7 @@ class DurableState:
 
 
 class SimDisk(MemoryDisk):
-    """A `MemoryDisk` that can also simulate misdirected writes and bit rot."""
+    """A `MemoryDisk` that can also simulate misdirected writes."""
 
     def __init__(self, capacity: int | None = None) -> None:
         super().__init__(capacity)
@@ -97,7 +95,7 @@ class SimDisk(MemoryDisk):
         self._written: dict[str, int] = {}
         self._misdirected = False
         #: The (file, offset) where the log's last commit started. The log marks all earlier data as durable.
-        self._last_commit: tuple[str, int] = ("", 0)
+        self.last_commit: tuple[str, int] = ("", 0)
 
     # For the storage.
 
@@ -127,7 +125,7 @@ class SimDisk(MemoryDisk):
         name = self._log_name(handle)
         begun = self._written.pop(name, None)
         if begun is not None:
-            self._last_commit = (name, begun)
+            self.last_commit = (name, begun)
             self.has_hidden_corruption, self._misdirected = self._misdirected, False
 
     def _log_name(self, handle: int) -> str:
@@ -162,11 +160,6 @@ class SimDisk(MemoryDisk):
 
     # For the simulation.
 
-    def used(self) -> int:
-        """Return the total size of the files in bytes."""
-        files = {id(file): file.size for names in self._names.values() for file in names.values()}
-        return sum(files.values())
-
     def clear_failures(self) -> None:
         """Cancel all scheduled failures."""
         self._failures.clear()
@@ -180,29 +173,8 @@ class SimDisk(MemoryDisk):
         assert isinstance(survivor, SimDisk)
         survivor.view, survivor.pending_writes, survivor.corruption = self.view, self.pending_writes, self.corruption
         survivor.has_hidden_corruption, survivor.misdirect = self.has_hidden_corruption, self.misdirect
-        survivor._last_commit = self._last_commit
+        survivor.last_commit = self.last_commit
         return survivor
-
-    def rot(self, rng: random.Random) -> str:
-        """Flip one bit in the newest snapshot or in the log. Return its location, or "" if there is no data to corrupt.
-
-        Only log data that is marked durable is eligible, because corruption in later data would look like a torn write.
-        """
-        names = [name for name in self._names.get(DATA, {}) if not name.endswith((".tmp", ".broken"))]
-        logs = sorted(name for name in names if name.startswith(SEGMENT_PREFIX))
-        places = [(name, self._names[DATA][name].size) for name in logs[:-1]]
-        if logs and logs[-1] == self._last_commit[0]:
-            places.append(self._last_commit)
-        snapshots = [(name, self._names[DATA][name].size) for name in sorted(names) if name.startswith(SNAPSHOT_PREFIX)]
-        places = [(name, size) for name, size in (*places, *snapshots[-1:]) if size > 0]
-        if not places:
-            return ""
-        name, size = rng.choice(places)
-        held = len(self._names[DATA][name].data)
-        offset = rng.randrange(min(size, held) or 1)
-        self.flip(f"{DATA}/{name}", offset, 1 << rng.randrange(8))
-        self.corruption = f"a bit in {name} was flipped"
-        return f"{name} at {offset}"
 
     def compare(self, recovered: Recovered) -> str:
         """Check that the recovered state contains all durable writes. It may also contain writes that were in flight,

@@ -12,18 +12,11 @@ which is why a sync must never be retried (pitfall 37).
 from __future__ import annotations
 
 import errno
-import hashlib
 import os
-from collections.abc import Callable, Iterator, Sequence
-from itertools import combinations, pairwise
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 SECTOR_BYTES = 512
-#: Where the exhaustive enumeration tears a write: every this many bytes, up to `_TORN_BYTES_MAX`, and at its end.
-_TORN_STEP = 64
-_TORN_BYTES_MAX = 4096
-#: If a write has at most this many sectors, `crash_subsets` leaves out every combination of them.
-_SECTORS_MAX = 4
 
 #: Calls that can be counted, made to fail, and intercepted.
 KINDS = (
@@ -88,18 +81,6 @@ class _Resize:
         file.durable_size = self.size
 
 
-class _Extend:
-    """The result of an interrupted write that extended a file: the new size reached the disk, but the data did not."""
-
-    __slots__ = ("file", "size")
-
-    def __init__(self, file: _MemoryFile, size: int) -> None:
-        self.file, self.size = file, size
-
-    def apply(self, file: _MemoryFile) -> None:
-        file.durable_size = max(file.durable_size, self.size)
-
-
 class NameChange:
     """An atomic change to a directory's entries: a creation, rename or deletion."""
 
@@ -117,8 +98,6 @@ class NameChange:
 
 
 _Change = _PendingWrite | _Resize | NameChange
-#: The part of a change that can survive a crash.
-_Kept = _Change | _Extend
 
 
 class MemoryDisk:
@@ -285,6 +264,11 @@ class MemoryDisk:
         self._failures.clear()
         self.before = None
 
+    def used(self) -> int:
+        """Return the total size of the files in bytes."""
+        files = {id(file): file.size for names in self._names.values() for file in names.values()}
+        return sum(files.values())
+
     @property
     def unsynced(self) -> int:
         """The number of changes that a crash could lose at this point."""
@@ -307,68 +291,6 @@ class MemoryDisk:
             if isinstance(torn, _PendingWrite):
                 kept.extend(_torn(torn, chooser))
         return self._survivor(kept)
-
-    def crash_states(self) -> Iterator[MemoryDisk]:
-        """Yield a selection of post-crash disk states, for use in the exhaustive crash tests.
-
-        These are each prefix of the unsynced changes, all changes with one omitted, each prefix followed by a torn
-        write or by a write without its first sector, only the directory changes, and only the data changes.
-        """
-        pending = self._pending
-        for count in range(len(pending) + 1):
-            yield self._survivor(pending[:count])
-        for omitted in range(len(pending) - 1):
-            yield self._survivor(pending[:omitted] + pending[omitted + 1 :])
-        for count, change in enumerate(pending):
-            if not isinstance(change, _PendingWrite):
-                continue
-            for cut in range(_TORN_STEP, min(len(change.data), _TORN_BYTES_MAX), _TORN_STEP):
-                yield self._survivor([*pending[:count], _PendingWrite(change.file, change.offset, change.data[:cut])])
-            edge = SECTOR_BYTES - change.offset % SECTOR_BYTES
-            if edge < len(change.data):
-                late = _PendingWrite(change.file, change.offset + edge, change.data[edge:])
-                yield self._survivor([*pending[:count], late])
-        yield self._survivor([change for change in pending if isinstance(change, NameChange)])
-        yield self._survivor([change for change in pending if not isinstance(change, NameChange)])
-
-    def crash_subsets(self, *, whole_up_to: int = 10, torn_step: int = _TORN_STEP) -> Iterator[MemoryDisk]:
-        """Yield disks in the different states that a crash could leave behind.
-
-        The enumeration is as complete as is practical, and may yield the same state more than once.
-
-        With at most `whole_up_to` unsynced changes, yields every subset. With more, yields each prefix, each single
-        change, and each subset that omits one or two changes. Then tears each write, once with only the earlier changes
-        and once with all others. A torn write is truncated (every `torn_step` bytes and at sector boundaries), lacks
-        some sectors, or leaves only its new file size.
-        """
-        pending = self._pending
-        for kept in _subsets(pending, whole_up_to):
-            yield self._survivor(kept)
-        for at, change in enumerate(pending):
-            if not isinstance(change, _PendingWrite):
-                continue
-            for torn in _every_tear(change, torn_step):
-                yield self._survivor([*pending[:at], *torn])
-                if at + 1 < len(pending):
-                    yield self._survivor([*pending[:at], *torn, *pending[at + 1 :]])
-
-    def cut(self, path: str, size: int) -> None:
-        """Simulate corruption by truncating both the visible and the durable contents to `size` bytes."""
-        file = self._file(path)
-        del file.data[size:], file.durable_data[size:]
-        file.size = min(file.size, size)
-        file.durable_size = min(file.durable_size, size)
-
-    def fingerprint(self) -> bytes:
-        """Return a hash of the visible file names, sizes and contents."""
-        digest = hashlib.blake2b(digest_size=16)
-        for directory, names in sorted(self._names.items()):
-            for name, file in sorted(names.items()):
-                # Zeros at the end of a file are the same whether they were written or not.
-                data = bytes(file.data).rstrip(b"\0")
-                digest.update(f"{directory}/{name}\0{file.size}\0{len(data)}\0".encode())
-                digest.update(data)
-        return digest.digest()
 
     # ------------------------------------------------------------------------------------------------------------------
 
@@ -406,10 +328,7 @@ class MemoryDisk:
         return handle
 
     def _check_space(self, wanted: int) -> None:
-        if self.capacity is None or wanted <= 0:
-            return
-        held = {id(file): file.size for names in self._names.values() for file in names.values()}
-        if sum(held.values()) + wanted > self.capacity:
+        if self.capacity is not None and wanted > 0 and self.used() + wanted > self.capacity:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _write(self, file: _MemoryFile, offset: int, data: bytes) -> None:
@@ -435,7 +354,7 @@ class MemoryDisk:
         change.apply(self._directory(directory))
         self._pending.append(change)
 
-    def _survivor(self, kept: Sequence[_Kept]) -> MemoryDisk:
+    def _survivor(self, kept: Sequence[_Change]) -> MemoryDisk:
         """Return a new disk that contains this disk's durable contents and the changes in `kept`.
 
         Everything on the new disk is durable.
@@ -483,38 +402,3 @@ def _torn(write: _PendingWrite, chooser: Chooser) -> list[_Change]:
             kept.append(_PendingWrite(write.file, start, write.data[start - write.offset : stop - write.offset]))
         start = stop
     return kept
-
-
-def _subsets(pending: Sequence[_Change], whole_up_to: int) -> Iterator[list[_Change]]:
-    count = len(pending)
-    if count <= whole_up_to:
-        for bits in range(1 << count):
-            yield [change for at, change in enumerate(pending) if bits >> at & 1]
-        return
-    for length in range(count + 1):
-        yield list(pending[:length])
-    for change in pending:
-        yield [change]
-    for size in (1, 2):
-        for omitted in combinations(range(count), size):
-            yield [change for at, change in enumerate(pending) if at not in omitted]
-
-
-def _every_tear(write: _PendingWrite, step: int) -> Iterator[list[_Kept]]:
-    """Yield the partial results that an interrupted write can leave."""
-    file, start, data = write.file, write.offset, write.data
-    end = start + len(data)
-    edges = list(range(start - start % SECTOR_BYTES + SECTOR_BYTES, end, SECTOR_BYTES))
-    for cut in sorted({*range(start + 1, end, step), *edges, end - 1} - {start}):
-        prefix = _PendingWrite(file, start, data[: cut - start])
-        yield [prefix]
-        yield [prefix, _Extend(file, end)]
-    yield [_Extend(file, end)]
-    bounds = [start, *edges, end]
-    sectors: list[_Kept] = [
-        _PendingWrite(file, low, data[low - start : high - start]) for low, high in pairwise(bounds)
-    ]
-    missing = range(1, len(sectors)) if len(sectors) <= _SECTORS_MAX else (1,)
-    for size in missing:
-        for omitted in combinations(range(len(sectors)), size):
-            yield [sector for at, sector in enumerate(sectors) if at not in omitted]

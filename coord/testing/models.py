@@ -19,7 +19,6 @@ from coord.testing.history import (
     HOLDER,
     LOCKS,
     OK,
-    PUT,
     TRY_ACQUIRE,
     WRITES,
     Found,
@@ -49,32 +48,6 @@ class _Absent:
 ABSENT = _Absent()
 
 
-class RegisterModel:
-    """Models a single key that supports put, get and delete. Revisions are ignored."""
-
-    def initial(self) -> State:
-        return (ABSENT,)
-
-    def prepare(self, operation: Operation) -> Any:
-        if operation.requires or len(operation.keys) != 1:
-            raise ValueError(f"The register model supports no conditions and no transactions: {operation}")
-        if operation.kind == GET:
-            return False, _value_found(operation), None
-        if operation.kind == PUT:
-            return True, identity(next(iter(operation.puts.values()))), None
-        if operation.kind == DELETE:
-            return True, ABSENT, operation.existed if operation.outcome == OK else None
-        raise ValueError(f"Not a register operation: {operation}")
-
-    def step(self, state: State, prepared: Any) -> State | None:
-        writes, value, existed = prepared
-        if not writes:
-            return state if state[0] == value else None
-        if existed is not None and existed != (state[0] is not ABSENT):
-            return None
-        return (value,)
-
-
 class ConfigModel:
     """Models keys with revisions that support put, get, delete, compare-and-set and transactions.
 
@@ -101,7 +74,7 @@ class ConfigModel:
         reads = None
         if operation.kind == GET or (operation.outcome == CONFLICT and (found is None or isinstance(found, Found))):
             revision = found.revision if isinstance(found, Found) else 0
-            reads = (slots[operation.key], _value_found(operation), revision)
+            reads = (slots[operation.key], value_found(operation), revision)
         elif operation.kind not in WRITES:
             raise ValueError(f"Not a config map operation: {operation}")
         conditions = tuple((slots[key], revision) for key, revision in operation.requires.items())
@@ -175,7 +148,7 @@ def _may_differ(entry: tuple[Any, int], required: int) -> bool:
     return (value is not ABSENT) if required == 0 else (value is ABSENT or revision != required)
 
 
-def _value_found(operation: Operation) -> Hashable:
+def value_found(operation: Operation) -> Hashable:
     return identity(operation.found.value) if isinstance(operation.found, Found) else ABSENT
 
 

@@ -161,9 +161,6 @@ class Network:
     def is_intact(self) -> bool:
         return not self._cut and not self._clogged
 
-    def is_cut(self, source: str, target: str) -> bool:
-        return (source, target) in self._cut
-
     def is_connected(self, one: str, other: str) -> bool:
         return (one, other) not in self._cut and (other, one) not in self._cut
 

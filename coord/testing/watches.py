@@ -165,15 +165,3 @@ def _start_lower_bound(step: _LoggedChange, watched: Watched, initial: bool, unt
     if initial and not change.deleted:
         return replaced_at
     return change.revision
-
-
-def last_values(changes: Iterable[Change], prefix: str = "") -> dict[str, Change]:
-    """Return the last change of each key that still exists after `changes`."""
-    values: dict[str, Change] = {}
-    for change in sorted(changes, key=lambda change: change.revision):
-        if change.key.startswith(prefix):
-            if change.deleted:
-                values.pop(change.key, None)
-            else:
-                values[change.key] = change
-    return values

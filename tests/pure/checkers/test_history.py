@@ -26,8 +26,9 @@ from coord.testing.history import (
     identity,
 )
 from coord.testing.linearizability import UNDECIDED, check, check_config
-from coord.testing.models import ConfigModel, LockModel, RegisterModel
+from coord.testing.models import ConfigModel, LockModel
 from coord.testing.revisions import check_revisions
+from support.register_model import RegisterModel
 
 VALUES: list[Any] = [None, True, 0, 1.5, "text", b"\x00\xff", [1, b"x", {"$bytes": "00"}], {"$$a": {"b": b""}}, {}]
 

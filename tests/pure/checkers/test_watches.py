@@ -10,7 +10,7 @@ from checkers.generate import Group, Shape
 from checkers.text import changes
 from coord.testing import anomalies
 from coord.testing.history import Change, Watched
-from coord.testing.watches import check_resumed, check_watch, last_values
+from coord.testing.watches import check_resumed, check_watch
 
 LOG = "3 a/x=1, 5 a/y=1, 7 b/z=1, 8 a/x=2, 8 b/z=2, 11 no a/y, 12 a/x=3, 15 a/y=4"
 
@@ -99,6 +99,12 @@ def test_resuming() -> None:
     assert check_resumed(log, [first, anew]).names == {anomalies.WATCH_GAP}, "it did not say from where"
     assert check_resumed(log, [first, good], until=15).names == {anomalies.WATCH_GAP}, "12 and 15 were never told of"
     assert check_resumed(log, [first, good]).checked == 4
+
+
+def last_values(log: list[Change]) -> dict[str, Change]:
+    """Return the last change of each key that still exists after `log`, which is in revision order."""
+    last = {change.key: change for change in log}
+    return {key: change for key, change in last.items() if not change.deleted}
 
 
 def tell(log: list[Change], rng: random.Random, *, initial: bool, conflate: bool) -> tuple[Watched, int]:

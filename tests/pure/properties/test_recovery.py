@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk
 from storage.builders import PATH
 from storage.damage import Made, directory, is_state, start
+from support.disk_faults import truncate
 
 MADE = {
     (clean, snapshots): directory(clean=clean, snapshots=snapshots) for clean in (True, False) for snapshots in (0, 2)
@@ -47,7 +48,7 @@ def harmed(draw: st.DrawFn, names: st.SearchStrategy[str], disk: MemoryDisk) -> 
         begin = draw(st.integers(0, max(disk.size(source) - 1, 0)))
         overwrite(disk, path, at, disk.read(source, begin, draw(st.sampled_from([48, 150, SECTOR_BYTES]))))
     elif what == "cut":
-        disk.cut(path, at)
+        truncate(disk, path, at)
     elif what == "swap":
         other = draw(names)
         if other != name:

@@ -18,6 +18,7 @@ from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from properties.frames import EXTREMES, damaged, noop_batch
 from storage.builders import open_storage
+from support.disk_faults import content_hash
 from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 ADDRESSES = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}
@@ -90,7 +91,7 @@ class Member:
             "commit": (core.commit, core.applied, core.deadline()),
             "heard": {name: self.now - replica.silence(name) for name in "ac"},
             "counters": {name: getattr(counters, name) for name in names},
-            "disk": self.disk.fingerprint(),
+            "disk": content_hash(self.disk),
             "sent": len(self.sent),
             "failure": (replica.failure, replica.refusals.reason),
         }

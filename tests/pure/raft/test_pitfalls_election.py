@@ -15,7 +15,7 @@ from coord._consensus.raft.messages import (
 )
 from coord._consensus.raft.roles import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 from coord._consensus.raft.settings import RaftSettings
-from coord.testing.describe import describe_core
+from support.describe import describe_core
 from support.raft_cluster import (
     Cluster,
     Disk,

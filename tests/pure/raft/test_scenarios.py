@@ -15,8 +15,9 @@ import pytest
 
 from coord._consensus.raft.messages import Command, HardState, Heartbeat, HeartbeatResponse, Persist, Send
 from coord._consensus.raft.settings import RaftSettings
-from coord.testing.describe import describe_command, describe_core, describe_log, describe_progress, describe_send
+from coord.testing.describe import describe_command
 from support import datadriven
+from support.describe import describe_core, describe_log, describe_progress, describe_send
 from support.raft_cluster import Cluster, Disk, Member, log_of
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))

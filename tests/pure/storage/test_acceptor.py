@@ -6,6 +6,7 @@ import pytest
 
 from coord._consensus.storage import records
 from storage.builders import PATH, appended, fresh_storage, open_storage, take_snapshot
+from support.disk_faults import content_hash, crash_subsets
 
 PIECES = [b"%0100d" % number for number in range(1, 13)]
 
@@ -27,8 +28,8 @@ def test_every_crash_point():
     seen = set()
 
     def crash(kind):
-        for survivor in disk.crash_subsets(torn_step=150):
-            if (mark := (survivor.fingerprint(), storage.acceptor_durable)) not in seen:
+        for survivor in crash_subsets(disk, torn_step=150):
+            if (mark := (content_hash(survivor), storage.acceptor_durable)) not in seen:
                 seen.add(mark)
                 found = (again := open_storage(survivor)).recover()
                 assert (found.damage, found.acceptor) == ("", PIECES[: again.acceptor_durable])

@@ -10,6 +10,7 @@ from coord._consensus.raft.messages import HardState, Persist
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
 from storage.test_log import power_cut, segments, used
+from support.disk_faults import crash_subsets
 
 
 def test_a_mark_written_when_idle_is_on_disk_before_a_segment_that_counts_it() -> None:
@@ -35,7 +36,7 @@ def test_a_snapshot_seen_only_in_the_page_cache_does_not_replace_the_log() -> No
     found = set()
 
     def cut_here(kind: str) -> None:
-        for survivor in before_the_sync.crash_subsets():
+        for survivor in crash_subsets(before_the_sync):
             recovered = open_storage(survivor).recover()
             assert recovered.damage == "", recovered.damage
             found.add((recovered.snapshot is not None, len(recovered.batches)))
@@ -53,7 +54,7 @@ def test_a_start_after_a_kill_can_be_cut_short_anywhere() -> None:
     lengths = set()
 
     def cut_here(kind: str) -> None:
-        for survivor in killed.crash_subsets():
+        for survivor in crash_subsets(killed):
             recovered = open_storage(survivor).recover()
             assert recovered.damage == "", recovered.damage
             lengths.add(len(recovered.batches))

@@ -13,6 +13,7 @@ from coord._consensus.storage.files import OsFiles
 from coord.errors import ConfigurationError, IdentityError, StorageError
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, counter_mint, fresh_storage, open_data
+from support.disk_faults import crash_states
 
 
 def open_as(disk: MemoryDisk, *, group: str = "g", name: str = "a", fingerprint: int = 77) -> DataDirectory:
@@ -26,7 +27,7 @@ def test_formats_an_absent_directory_and_finds_it_again() -> None:
     assert directory.group_number == 0
     identity = directory.identity
     directory.close()
-    survivor = next(disk.crash_states())
+    survivor = next(crash_states(disk))
     again = open_data(survivor, mint=lambda: 4242)
     assert again.identity == identity
     assert identity == StoredIdentity("g", "a", identity.incarnation, 77)
@@ -37,7 +38,7 @@ def test_the_group_number_is_kept_durably() -> None:
     directory = open_data(disk)
     directory.set_group_number(2**64 - 1)
     directory.set_group_number(2**64 - 1)
-    assert open_data(next(disk.crash_states())).group_number == 2**64 - 1
+    assert open_data(next(crash_states(disk))).group_number == 2**64 - 1
 
 
 def test_the_group_number_changes_in_one_step() -> None:
@@ -46,7 +47,7 @@ def test_the_group_number_changes_in_one_step() -> None:
     seen = set()
 
     def crash_here(kind: str) -> None:
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             seen.add(open_data(survivor).group_number)
 
     disk.before = crash_here
@@ -175,7 +176,7 @@ def test_formatting_survives_a_crash_anywhere() -> None:
 
     def crash_here(kind: str) -> None:
         nonlocal count
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             count += 1
             open_data(survivor).close()
 

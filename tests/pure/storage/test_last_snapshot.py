@@ -21,6 +21,7 @@ from coord._member.snapshots import Snapshots
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
+from support.disk_faults import crash_states
 
 ENOUGH = snapshots._LAST_ENTRIES
 
@@ -137,7 +138,7 @@ def test_wherever_it_is_cut_off_the_start_finds_a_whole_state(kind: str) -> None
         calls = disk.calls[kind]
         disk.fail(kind, nth)
         stop(storage, earlier=0)
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             meta = open_storage(survivor).recover().snapshot
             assert meta is not None and meta.index in (1, ENOUGH)
         if disk.calls[kind] < calls + nth:

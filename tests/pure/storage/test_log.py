@@ -29,6 +29,7 @@ from storage.builders import (
     voted,
 )
 from storage.crash_runner import ModelState
+from support.disk_faults import crash_states
 
 
 def segments(disk: MemoryDisk) -> list[str]:
@@ -53,7 +54,7 @@ def record_offsets(disk: MemoryDisk, path: str) -> list[int]:
 
 def power_cut(disk: MemoryDisk) -> MemoryDisk:
     """Everything not synced is lost."""
-    return next(disk.crash_states())
+    return next(crash_states(disk))
 
 
 def recovered_after_cut(disk: MemoryDisk) -> tuple[MemoryDisk, DiskStorage, Recovered]:
@@ -354,7 +355,7 @@ def test_an_error_at_every_call_is_terminal_and_loses_nothing(kind: str, error: 
             assert storage.durable() == acknowledged
             assert disk.calls == calls
         storage.close()
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             recovered = open_storage(survivor).recover()
             assert recovered.damage == ""
             last = recovered.batches[-1].last if recovered.batches else 0

@@ -12,6 +12,7 @@ import pytest
 
 from coord._consensus.storage.files import Files, OsFiles
 from coord.testing.memory_disk import MemoryDisk
+from support.disk_faults import crash_states
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def contents(disk: MemoryDisk) -> dict[str, bytes]:
 
 
 def states(disk: MemoryDisk) -> list[dict[str, bytes]]:
-    return [contents(survivor) for survivor in disk.crash_states()]
+    return [contents(survivor) for survivor in crash_states(disk)]
 
 
 def test_a_name_needs_the_directory_synced(disk: MemoryDisk) -> None:

@@ -33,6 +33,7 @@ from storage.builders import (
 )
 from storage.crash_runner import killed_and_recovered
 from storage.test_log import last_segment, power_cut, record_offsets, segments
+from support.disk_faults import crash_states
 
 
 def test_pitfall_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
@@ -53,7 +54,7 @@ def test_pitfall_4_a_vote_and_the_entries_before_it_are_never_reordered() -> Non
 
     def crash_here(kind: str) -> None:
         generator = random.Random(4)
-        for survivor in [*disk.crash_states(), *(disk.crash(generator) for _ in range(200))]:
+        for survivor in [*crash_states(disk), *(disk.crash(generator) for _ in range(200))]:
             recovered = open_storage(survivor, segment_bytes=10_000).recover()
             hit.add((len(recovered.batches), recovered.hard_state.vote))
 
@@ -70,7 +71,7 @@ def test_pitfall_5_term_vote_and_entries_of_one_persist_are_one_record() -> None
     seen = []
 
     def crash_here(kind: str) -> None:
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             recovered = open_storage(survivor, segment_bytes=10_000).recover()
             seen.append((recovered.hard_state, [kept.term for kept in recovered.batches]))
 
@@ -340,7 +341,7 @@ def test_pitfall_44_the_state_and_its_index_are_in_one_file() -> None:
     seen = []
 
     def crash_here(kind: str) -> None:
-        for survivor in disk.crash_states():
+        for survivor in crash_states(disk):
             again = open_storage(survivor)
             snapshot = again.recover().snapshot
             if snapshot is not None:

@@ -11,6 +11,7 @@ from coord._consensus.storage.directory import DataDirectory, StoredIdentity, op
 from coord._consensus.storage.retirement import PREVIOUS, retire, set_aside_if_retired
 from coord.errors import StorageError
 from coord.testing.memory_disk import MemoryDisk
+from support.disk_faults import crash_states
 
 PATH, FINGERPRINT = "/data", 7
 DATA = ("acceptor", "pledge", "snapshot-1", "wal-1", "wal-2")
@@ -69,7 +70,7 @@ def test_a_crash_at_any_point_is_repaired_by_the_next_start() -> None:
     run_member(disk, b"one")
     old = run_member(disk, b"two")
     crashed: list[MemoryDisk] = []
-    disk.before = lambda kind: crashed.extend(disk.crash_states())
+    disk.before = lambda kind: crashed.extend(crash_states(disk))
     start(disk)
     assert len(crashed) > 100
     for survivor in crashed:

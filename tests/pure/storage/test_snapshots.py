@@ -26,6 +26,7 @@ from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from coord.testing.realtime import Disk
 from storage.builders import PATH, appended, batch, content_of, fresh_storage, meta_of, open_storage, put, take_snapshot
+from support.disk_faults import crash_states
 from support.sample_sizes import seeds
 
 Either = DiskStorage | VolatileStorage
@@ -204,7 +205,7 @@ def test_an_error_gives_the_snapshot_up_and_leaves_the_log_unharmed(kind: str, e
         assert storage.failure is None
         put(storage, appended(2, 2, 1))
         assert storage.durable() == 2
-        recovered = open_storage(next(disk.crash_states())).recover()
+        recovered = open_storage(next(crash_states(disk))).recover()
         assert recovered.snapshot in (meta_of(1, 1), meta_of(2, 1))
         assert recovered.damage == ""
     assert hit or (kind, error) == ("write", errno.ENOSPC), "a full disk costs the reserve first"
@@ -222,7 +223,7 @@ def test_a_disk_that_fails_twice_is_no_bug_of_ours() -> None:
     sink.abandon()
     assert [name for name in disk.names(PATH) if "6" in name], "it is left behind"
     take_snapshot(storage, 6, 1)
-    assert open_storage(next(disk.crash_states())).recover().snapshot == meta_of(6, 1)
+    assert open_storage(next(crash_states(disk))).recover().snapshot == meta_of(6, 1)
 
 
 @pytest.mark.parametrize(("kind", "nth"), [("unlink", 1), ("sync_directory", 2)])
@@ -246,7 +247,7 @@ def test_every_flipped_bit_is_detected() -> None:
     take_snapshot(storage, 3, 1)
     path = f"{PATH}/snapshot-{3:020d}"
     for offset in range(disk.size(path)):
-        survivor = next(disk.crash_states())
+        survivor = next(crash_states(disk))
         survivor.flip(path, offset, 0x10)
         recovered = open_storage(survivor).recover()
         assert recovered.snapshot == meta_of(1, 1), f"a flip at {offset} went unseen"
@@ -306,7 +307,7 @@ def test_snapshots_from_other_threads_while_the_log_is_written() -> None:
         thread.join()
     assert errors == []
     assert storage.failure is None
-    recovered = open_storage(next(disk.crash_states()), segment_bytes=50_000).recover()
+    recovered = open_storage(next(crash_states(disk)), segment_bytes=50_000).recover()
     assert recovered.snapshot == meta_of(40, 1, 2000)
     assert recovered.batches[-1].last == 300
 

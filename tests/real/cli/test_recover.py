@@ -45,6 +45,7 @@ from coord.node import Node
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from storage.crash_workload import CHANGING
+from support.disk_faults import content_hash, crash_subsets
 from support.pages import blocks, read, run_shell
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -91,8 +92,8 @@ def survivors(disk: MemoryDisk, act: Callable[[], None]) -> Iterator[MemoryDisk]
 
     def look(kind: str) -> None:
         if kind in CHANGING:
-            for survivor in disk.crash_subsets(torn_step=16):
-                mark = survivor.fingerprint()
+            for survivor in crash_subsets(disk, torn_step=16):
+                mark = content_hash(survivor)
                 if mark not in seen_already:
                     seen_already.add(mark)
                     kept.append(survivor)

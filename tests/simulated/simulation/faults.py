@@ -15,6 +15,7 @@ from coord.testing.network import Link, between
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from simulation.knobs import NEVER
+from support.disk_faults import rot
 
 if TYPE_CHECKING:
     from simulation.simulator import GroupSimulation
@@ -233,7 +234,7 @@ class Faults:
     def _rot(self, rng: random.Random) -> None:
         sim, victim = self._sim, self._victim(rng)
         if sim.atlas.may_harm(victim):
-            where = sim.disks[victim].rot(rng)
+            where = rot(sim.disks[victim], rng)
             if where:
                 sim.trace_event(victim, f"a bit rots in {where}")
                 sim.atlas.harmed(victim, "rot")

@@ -19,7 +19,6 @@ from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.frame import group_hash, same_cluster
 from coord._consensus.wire.peer_messages import AnyMessage, KeepaliveResponse
 from coord.errors import ClosedError, ConfigurationError, CoordError, IdentityError, StorageError
-from coord.testing.describe import describe_core, describe_log, describe_progress
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.network import Link
@@ -40,6 +39,7 @@ from simulation.replies import Replies
 from simulation.rules import Rules
 from simulation.steady_load import SteadyLoad
 from simulation.truth import Truth
+from support.describe import describe_core, describe_log, describe_progress
 
 #: How long a group may take to recover, in longest election timeouts.
 RECOVERY_TIMEOUTS = 10

@@ -21,13 +21,14 @@ from storage.crash_disk import CrashDisk, Seen
 from storage.crash_model import Found, Lost, Promises, look, newest_snapshot
 from storage.crash_model import ModelState as ModelState
 from storage.crash_workload import CHANGING, Workload, mint_from
+from support.disk_faults import crash_states, crash_subsets
 
 
 @dataclass(frozen=True)
 class Thoroughness:
     """How much is looked at. The rare ones are done on every so many new disks, or at every so many points."""
 
-    #: As `MemoryDisk.crash_subsets` has them.
+    #: As `crash_subsets` has them.
     torn_step: int = 64
     whole_up_to: int = 6
     #: Stop inside the start as well, before each of its file operations.
@@ -111,7 +112,7 @@ class CrashRunner:
 
     def _survivors(self, disk: CrashDisk) -> Iterator[CrashDisk]:
         how = self._thoroughness
-        return disk.crash_subsets(whole_up_to=how.whole_up_to, torn_step=how.torn_step)
+        return crash_subsets(disk, whole_up_to=how.whole_up_to, torn_step=how.torn_step)
 
     def _check(self, found: Found, promises: Promises) -> None:
         self.counts.checked += 1
@@ -127,7 +128,7 @@ class CrashRunner:
             return
         self.counts.disks += 1
         # A disk after a power cut has nothing left to lose: what it may leave is itself.
-        untouched = next(disk.crash_subsets())
+        untouched = next(crash_subsets(disk))
         found, storage = self._start(disk)
         found = self._findings.setdefault(found, found)
         key = self._seen.add(before, disk.looked_into, found)
@@ -138,9 +139,9 @@ class CrashRunner:
         self._stays(disk, found)
         self._goes_on(disk, storage, found)
         if number % how.nested_every == 0:
-            self._stop_inside_the_start(next(untouched.crash_subsets()), promises)
+            self._stop_inside_the_start(next(crash_subsets(untouched)), promises)
         if promises.doubly_kept and number % how.rot_every == 0:
-            self._rot(next(untouched.crash_subsets()), promises)
+            self._rot(next(crash_subsets(untouched)), promises)
         if number % how.sample_every == 0:
             self.on_sample(untouched, found)
 
@@ -237,5 +238,5 @@ def killed_and_recovered(disk: MemoryDisk) -> Iterator[tuple[MemoryDisk, Recover
     twin.restart()
     reported = open_storage(twin).recover()
     assert reported.damage == ""
-    for survivor in twin.crash_states():
+    for survivor in crash_states(twin):
         yield survivor, reported

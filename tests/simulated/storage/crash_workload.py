@@ -19,6 +19,7 @@ from coord._consensus.storage.disk import DiskStorage
 from storage.builders import batch, content_of, meta_of
 from storage.crash_disk import CrashDisk
 from storage.crash_model import ModelState, Promises, found, kept_on, open_with
+from support.disk_faults import crash_subsets
 
 SIZES = (0, 20, 20, 20, 90, 200, 700)
 #: The workload goes on with at most so many bytes of the log after its newest snapshot: longer ones show nothing more.
@@ -309,7 +310,7 @@ class Workload:
         self._storage = self._directory = None
         self.disk.before = None
         if machine:
-            self.disk = self.rng.choice(list(self.disk.crash_subsets()))
+            self.disk = self.rng.choice(list(crash_subsets(self.disk)))
         else:
             self.disk.restart()
 

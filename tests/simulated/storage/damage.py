@@ -17,6 +17,7 @@ from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
 from storage.crash_model import Found, ModelState, look
 from storage.crash_workload import mint_from
+from support.disk_faults import crash_subsets
 
 
 @dataclass
@@ -36,7 +37,7 @@ class Made:
 
     def again(self) -> MemoryDisk:
         """A copy to be damaged."""
-        return next(self.disk.crash_subsets())
+        return next(crash_subsets(self.disk))
 
     def size(self, name: str) -> int:
         return self.disk.size(f"{PATH}/{name}")
@@ -81,7 +82,7 @@ def directory(*, clean: bool, snapshots: int) -> Made:
     assert storage.failure is None and storage.durable() == 8
     if clean:
         storage.close()
-    made = Made(next(disk.crash_subsets()), states, saved)
+    made = Made(next(crash_subsets(disk)), states, saved)
     assert len(made.segments) >= 2
     return made
 

@@ -17,6 +17,7 @@ import pytest
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH
 from storage.damage import Made, directory, is_state, start
+from support.disk_faults import truncate
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 
@@ -43,7 +44,7 @@ def damaged_or_whole(made: Made, name: str, at: int, what: str, found_in: list[s
     """The verdict on a segment damaged at byte `at`; `found_in` collects how it was taken."""
     disk = made.again()
     if what == "cut":
-        disk.cut(f"{PATH}/{name}", at)
+        truncate(disk, f"{PATH}/{name}", at)
     else:
         disk.flip(f"{PATH}/{name}", at, int(what))
     found = start(disk)
@@ -70,7 +71,7 @@ def damaged_or_whole(made: Made, name: str, at: int, what: str, found_in: list[s
 def harmed(made: Made, path: str, at: int) -> Iterator[tuple[MemoryDisk, str]]:
     """Disks on which the file ends at byte `at`, or has another one there; and what was done."""
     disk = made.again()
-    disk.cut(path, at)
+    truncate(disk, path, at)
     yield disk, "cut"
     masks = (0x01, 0x10, 0x80, 0xFF)
     for mask in masks if ALL else masks[at % 4 :][:1]:
@@ -148,7 +149,7 @@ def test_corruption_of_files_without_data_is_harmless(name: str) -> None:
         for cut in (True, False):
             disk = made.again()
             if cut:
-                disk.cut(f"{PATH}/{name}", at)
+                truncate(disk, f"{PATH}/{name}", at)
             else:
                 disk.flip(f"{PATH}/{name}", at, 0xFF)
             found = start(disk)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -93,14 +94,9 @@ class Hold:
         #: interrupted the thread that holds it.
         self._end: dict[str, list[str]] = {}
         self._reason = ""
-        self._callbacks: list[Callable[[str], object]] = []
-        self._lost: dict[str, threading.Event] = {}
-
-    @property
-    def lost(self) -> threading.Event:
-        """An event that is set when the hold is lost. A normal release does not set it."""
-        # Most holds never need this costly object. As with `_end`, the first `setdefault` wins.
-        return self._lost.get("event") or self._lost.setdefault("event", self._loop.event())
+        self._callbacks: deque[Callable[[str], object]] = deque()
+        #: Set when the hold is lost. A normal release does not set it.
+        self.lost: threading.Event = loop.event()
 
     @property
     def name(self) -> str:
@@ -328,7 +324,7 @@ class Hold:
     # -- internal
 
     def _seconds_left(self, now: float) -> float:
-        return max(0.0, min(lease_of(self).remaining(now), self._request.until - now)) if self.held() else 0.0
+        return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
     def _send(self, what: str, begin: Callable[[LockRequest, Callable[[Any], None]], None]) -> Any:
         """Call `begin` with the request on the loop's thread, and return the reply, or None on timeout."""
@@ -377,7 +373,7 @@ class Hold:
     def _call_back(self) -> None:
         with suppress(IndexError):
             while True:
-                fn = self._callbacks.pop(0)
+                fn = self._callbacks.popleft()
                 self._loop.dispatcher.run(partial(_run_callback, fn, self._kind, self.name, self._reason))
 
     @property
@@ -390,6 +386,11 @@ class Hold:
         """Record how this acquisition ended. Return False if it had already ended."""
         own = [ended]
         return self._end.setdefault("how", own) is own
+
+    def _lease(self) -> Lease:
+        lease = self._request.lease
+        assert lease is not None, "not granted"
+        return lease
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
@@ -427,9 +428,7 @@ def request_of(hold: Hold) -> LockRequest:
 
 def lease_of(hold: Hold) -> Lease:
     """Return the session lease of `hold`, whose lock must have been granted."""
-    lease = hold._request.lease
-    assert lease is not None, "not granted"
-    return lease
+    return hold._lease()
 
 
 def end_of(hold: Hold) -> str:

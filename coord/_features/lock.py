@@ -370,7 +370,8 @@ class Lock:
 
     def _active_blocks(self) -> list[blocks.LockBlock]:
         """Return the `with` blocks, across all handles, that are holding or waiting for this lock."""
-        return [block for block in blocks.of_lock(self._key) if block.hold is None or not end_of(block.hold)]
+        found = blocks.of_lock(self._key)
+        return [block for block in found if block.hold is None or not end_of(block.hold)]
 
     def _check_not_reentered(self) -> None:
         """Raise AlreadyHeld if the caller is inside a `with` block on this handle.

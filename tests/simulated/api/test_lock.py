@@ -91,18 +91,6 @@ def test_a_lock_survives_a_change_of_leader(group: Group) -> None:
     assert other.token > token
 
 
-def test_a_loss_during_the_first_use_of_the_lost_event_sets_it(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    hold, loop = take(group["a"]), group["a"]._caller.running_loop()
-
-    def overtaken() -> Any:
-        monkeypatch.undo()
-        group.kill("a")
-        return loop.event()
-
-    monkeypatch.setattr(loop, "event", overtaken)
-    assert hold.lost.is_set()
-
-
 def test_a_holder_that_dies_is_waited_out(group: Group) -> None:
     hold = take(group["a"])
     token = hold.token

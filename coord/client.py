@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from coord._backends.client import ClientBackend, check_addresses
-from coord._backends.extras import loading_etcd
+from coord._backends.extras import loading
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, backend_of
@@ -88,12 +88,18 @@ class Client(Coordinator):
         name = plain(name)
         super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
         if isinstance(addresses, str) and addresses.startswith(("etcd://", "etcds://")):
-            with loading_etcd():
+            with loading("etcd"):
                 from coord._backends.etcd.backend import EtcdBackend, EtcdConfigMap
             self._backend = EtcdBackend(
                 self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
             )
             self.config = EtcdConfigMap(self._caller)
+        elif isinstance(addresses, str) and addresses.startswith(("postgres://", "postgresql://")):
+            with loading("PostgreSQL"):
+                from coord._backends.postgres.backend import PostgresBackend
+            self._backend = PostgresBackend(
+                self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+            )
         else:
             self._backend = ClientBackend(
                 self,

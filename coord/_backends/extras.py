@@ -1,10 +1,12 @@
-"""Checks that the etcd backend can be imported. It is loaded lazily, and needs the optional urllib3 package."""
+"""Checks that the etcd or PostgreSQL backend can be imported. Each is loaded lazily, and needs an optional package."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from importlib import import_module
 from importlib.util import module_from_spec
+from typing import Literal
 
 import coord._version as version
 from coord._platform import forks
@@ -13,24 +15,30 @@ from coord.errors import ConfigurationError
 
 #: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
 _importing = forks.ForkGuard()
-_checked = False
+_checked: set[str] = set()
 
 
 @contextmanager
-def loading_etcd() -> Iterator[None]:
-    """Check that `coord._backends.etcd` can be imported. Put the import inside this context manager.
+def loading(backend: Literal["etcd", "PostgreSQL"]) -> Iterator[None]:
+    """Check that a backend can be imported. Put the import inside this context manager.
 
-    Raises ConfigurationError if the `etcd` extra is not installed. Raises ImportError if the installed release of coord
-    differs from the release that this process imported.
+    Raises ConfigurationError if the backend's extra is not installed. Raises ImportError if the installed release of
+    coord differs from the release that this process imported.
     """
-    global _checked
     forks.install_hooks()
     with _importing.lock:
-        if not _checked:
-            _check_urllib3()
-            _check_release()
-            _checked = True
+        if backend not in _checked:
+            (_check_urllib3 if backend == "etcd" else _check_psycopg)()
+            _check_release(backend)
+            _checked.add(backend)
         yield
+
+
+def _check_psycopg() -> None:
+    try:
+        import_module("psycopg")
+    except ImportError as error:
+        raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'coord[postgres]'") from error
 
 
 def _check_urllib3() -> None:
@@ -42,18 +50,18 @@ def _check_urllib3() -> None:
     raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'coord[etcd]'")
 
 
-def _check_release() -> None:
+def _check_release(backend: str) -> None:
     spec = version.__spec__
     assert spec is not None and spec.loader is not None, "the version module has no loader"
     installed = module_from_spec(spec)
-    failure = f"Cannot load the etcd backend. This process imported release {version.__version__} of coord"
+    failure = f"Cannot load the {backend} backend. This process imported release {version.__version__} of coord"
     try:
         spec.loader.exec_module(installed)
     except OSError as error:
         reraise_interrupt(error)
         raise ImportError(
-            f"{failure} and can no longer read it ({error}). Create the first etcd client before the package is "
-            "replaced or becomes unreadable."
+            f"{failure} and can no longer read it ({error}). Create the first {backend} client before the package "
+            "is replaced or becomes unreadable."
         ) from error
     if installed.__version__ != version.__version__:
         raise ImportError(f"{failure}, but release {installed.__version__} is installed now. Restart the process.")

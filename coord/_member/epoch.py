@@ -38,7 +38,7 @@ def initial_epoch(volatile: bool = False) -> int:
             "without a data_dir starts. Correct the clock before starting, or set data_dir.",
             time.strftime("%Y-%m-%d", time.gmtime(now)),
         )
-    epoch = _epoch_at(now)
+    epoch = epoch_at(now)
     if volatile:
         epoch = _last_epoch = max(epoch, _last_epoch + 1)
     return epoch
@@ -54,7 +54,7 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
 
     Raises ValueError if no higher epoch is left, which only a wrong clock can cause.
     """
-    epoch = max(_epoch_at(now), machine.epoch + 1)
+    epoch = max(epoch_at(now), machine.epoch + 1)
     if epoch > commands.EPOCH_MAX:
         raise ValueError(f"Epoch {epoch} exceeds the maximum of {commands.EPOCH_MAX}. Check this machine's clock.")
     ahead = _EPOCH_ORIGIN + 60 * (epoch + 1) - now
@@ -71,5 +71,6 @@ def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered:
     return commands.close_gate(epoch, wait, max(0, int(now)), recovered)
 
 
-def _epoch_at(now: float) -> int:
+def epoch_at(now: float) -> int:
+    """Return the epoch of the minute that contains the Unix time `now`."""
     return max(1, int(now - _EPOCH_ORIGIN) // 60)

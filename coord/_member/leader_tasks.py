@@ -39,6 +39,18 @@ _log = Log("coord.raft")
 _DEFER_FRACTION = 0.8
 
 
+def limits_of(options: Options) -> Limits:
+    return Limits(
+        value_bytes=options.max_value_bytes,
+        transaction_bytes=options.max_transaction_bytes,
+        state_bytes=options.max_state_bytes,
+        keys=options.max_keys,
+        sessions=options.max_sessions,
+        lock_requests=options.max_lock_requests,
+        waiters=options.max_waiters,
+    )
+
+
 class LeaderTasks:
     """The tasks of one leader in one term. Each new leader creates a new instance, which restarts every session TTL."""
 
@@ -62,15 +74,7 @@ class LeaderTasks:
         self._confirm = confirm
         self._term = core.term
         self._heartbeat = options.heartbeat
-        self._limits = Limits(
-            value_bytes=options.max_value_bytes,
-            transaction_bytes=options.max_transaction_bytes,
-            state_bytes=options.max_state_bytes,
-            keys=options.max_keys,
-            sessions=options.max_sessions,
-            lock_requests=options.max_lock_requests,
-            waiters=options.max_waiters,
-        )
+        self._limits = limits_of(options)
         self._epoch, self._wall_clock = epoch, wall_clock
         self._session_ttl = options.session_ttl
         #: The cluster protocol version for which `_settle` has succeeded; 0 before.

@@ -16,7 +16,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
-from coord._backends.extras import loading_etcd
+from coord._backends.extras import loading
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord._consensus.machine.move import MoveProgress
 from coord._platform.clock import clock
@@ -193,7 +193,7 @@ class _Mover:
 
     def _target(self) -> EtcdTarget:
         # Imported here because it needs the etcd extra, which other commands must work without.
-        with loading_etcd():
+        with loading("etcd"):
             from coord.cli.move_target import EtcdTarget
 
         return EtcdTarget(self._args.to or self._seen.to, self.group, self._args.timeout)

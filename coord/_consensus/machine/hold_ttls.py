@@ -68,6 +68,12 @@ class HoldTtls:
             ttl = self.records[id]
             self.put(id, ttl._replace(ends_at=min(ttl.ends_at, now + ttl.length)))
 
+    def postpone(self, duration: int) -> None:
+        """Extend every running TTL by `duration` nanoseconds."""
+        for id, ttl in sorted(self.records.items()):
+            if 0 < ttl.ends_at < TIME_MAX:
+                self.put(id, ttl._replace(ends_at=min(ttl.ends_at + duration, TIME_MAX - 1)))
+
     def is_revoked(self, id: RequestId) -> bool:
         return (ttl := self.records.get(id)) is not None and ttl.sequence == _REVOKED
 

@@ -427,6 +427,11 @@ class Machine(SharedState):
         """
         self.install(read_state(chunks))
 
+    def become(self, other: Machine) -> None:
+        """Like `install`, but take over the state and the history of `other`, which must not be used afterwards."""
+        self.install(other._state())
+        self.protocol, self.history = other.protocol, other.history
+
     def install(self, state: MachineState) -> None:
         """Take ownership of `state` and make it the current state. Raises ValueError if `state` is older than the
         current state.

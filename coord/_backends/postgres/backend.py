@@ -1,0 +1,120 @@
+"""The backend that `coord.connect` and `coord.Client` use for a PostgreSQL address."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Literal, NoReturn, cast
+
+from coord._backends.client import ClientBackend
+from coord._backends.postgres.address import parse
+from coord._backends.postgres.connection import Connection
+from coord._backends.postgres.engine import PostgresEngine
+from coord._backends.postgres.state import TERM
+from coord._backends.postgres.view import UNSUPPORTED, PostgresView
+from coord._client.loop import Loop
+from coord._consensus.security.keys import Keys
+from coord._features.calls.status import Status
+from coord._features.coordinator import Coordinator
+from coord.errors import Unsupported
+from coord.health import Health
+from coord.metrics.default_registry import Registry
+from coord.transports.base import Transport
+
+
+class PostgresBackend(ClientBackend):
+    """Implements `coord._features.backend.Backend` for a group that is stored in PostgreSQL."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        address: str,
+        *,
+        name: str | None,
+        cache: Sequence[str],
+        keys: Keys | None,
+        home: Literal["any", "leader"],
+        registry: Registry | None = None,
+        metrics: int | str | None = None,
+    ) -> None:
+        # Every key is read from a local copy, so `cache` needs nothing more.
+        super().__init__(
+            coordinator, (), name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+        )
+        if keys is not None or home != "any":
+            raise Unsupported(
+                "keys= and home= are not supported on PostgreSQL. Nothing was started. Put the login and the TLS "
+                "options in the address."
+            )
+        self._address = parse(address)
+        self._caller.unsupported = UNSUPPORTED
+
+    def status(self) -> Status:
+        """Return the status of this process's copy. It lists no leader and no members."""
+        caller, loop = self._caller, self._caller.running_loop()
+        engine = cast(PostgresEngine, loop.engine)
+        index, digest = loop.call(
+            lambda: (engine.machine.applied_index, engine.machine.state_hash), caller.default_timeout
+        )
+        return Status(
+            name=caller.name,
+            group=caller.group,
+            cluster_id=engine.identity.cluster_id,
+            role="client",
+            term=TERM,
+            leader=None,
+            commit_index=index,
+            applied_index=index,
+            last_index=index,
+            first_index=0,
+            state_hash=f"{digest:016x}",
+            members=(),
+            quorum_ok=engine.can_send,
+            loop_lag=loop.lag,
+            started_at=loop.started_at,
+        )
+
+    @property
+    def home(self) -> str | None:
+        """The host and port of the server that this client is using, or None while it is not connected."""
+        loop = self._caller.running_loop()
+        loop.check()
+        connection = cast(Connection, loop.transport)
+        return connection.server if connection.is_open else None
+
+    def health(self) -> Health:
+        return _PostgresHealth(self._caller, self._caller.group)
+
+    def _make_loop(self) -> Loop:
+        caller = self._caller
+        connection = Connection(self._address, caller.group)
+
+        def build(loop: Loop, rng: random.Random) -> PostgresEngine:
+            return PostgresEngine(
+                *(connection, caller.group, caller.owner, caller.options),
+                background=loop.background,
+                wall_clock=loop.wall_clock,
+                rng=rng,
+                now=loop.clock(),
+            )
+
+        return Loop(caller.name, cast(Transport, connection), build, beat=caller.options.keepalive)
+
+    def _make_view(self, loop: Loop) -> PostgresView:
+        return PostgresView(self._caller, loop)
+
+    def _await_attached(self, loop: Loop, deadline: float) -> bool:
+        engine = cast(PostgresEngine, loop.engine)
+        return bool(loop.when(lambda: not engine.freshness.is_blank or None, deadline))
+
+
+class _PostgresHealth(Health):
+    def _make_report(self, loop: Loop) -> NoReturn:
+        raise Unsupported("The status report is not supported on PostgreSQL.")
+
+    def _why_not_ready(self, loop: Loop) -> str:
+        engine = cast(PostgresEngine, loop.engine)
+        return "" if engine.can_send else engine.problem
+
+    def _why_not_leader(self, loop: Loop) -> str:
+        return "a group in PostgreSQL has no leader"

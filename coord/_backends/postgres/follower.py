@@ -1,0 +1,136 @@
+"""Keeps this process's copy in step with the log, and begins a new epoch if the database may have lost rows.
+
+Invariant: the copy never goes back. If the log no longer contains the copy's last row, a second copy is built from the
+snapshot. It replaces the first only once its epoch and log index are high enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from coord._backends.postgres.body import Body
+from coord._backends.postgres.link import Fetch, Fetched, Page, Read, Row
+from coord._backends.postgres.snapshots import Download
+from coord._backends.postgres.state import LogState
+from coord._consensus.machine import commands
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.wire.version import NEWEST
+from coord._member.epoch import epoch_at, gate_command
+from coord._member.snapshots import Background
+from coord._platform.logs import Log
+from coord.errors import ConfigurationError, CoordError
+from coord.options import Options
+
+_log = Log("coord.net")
+
+_MISSING = (
+    "the group's rows are missing from the schema coord. Finish restoring them. To start an empty group instead, "
+    "delete the group's rows from coord.log and coord.snapshot, and restart the application"
+)
+
+
+class Follower:
+    """All methods run on the loop thread. They raise CoordError if the process cannot continue."""
+
+    def __init__(
+        self,
+        options: Options,
+        background: Background,
+        apply: Callable[[Row], None],
+        install: Callable[[LogState], None],
+    ) -> None:
+        """Create a follower. `apply` must apply a row to `state`, and `install` must replace `state`."""
+        self._options, self._background, self._apply, self._install = options, background, apply, install
+        self.state = LogState(options)
+        #: The log is intact and contains the last row of `state`, so that commands may be appended.
+        self.is_synced = False
+        #: Set while the log is unusable, and asking again immediately would not help.
+        self.problem = ""
+        self._download: Download | None = Download(options, background)
+        self._rebuilt: LogState | None = None
+        #: The log is known to have lost rows that `state` includes.
+        self._has_diverged = False
+        self._needs_epoch = False
+
+    def disconnected(self) -> None:
+        self.is_synced = self._needs_epoch = False
+
+    def request(self, now: float, has_recovered: bool) -> Read | Fetch | None:
+        """Return the next request while `is_synced` is false, or None while a snapshot is being decoded.
+
+        `now` is Unix time. See `Link` for `has_recovered`.
+        """
+        if (download := self._download) is not None:
+            if download.result is None:
+                return download.request
+            if isinstance(download.result, CoordError):
+                raise download.result
+            self._download, self._rebuilt = None, download.result
+        state = self._rebuilt or self.state
+        if not self._needs_epoch:
+            return Read(state.last)
+        return Read(state.last, body=self._epoch_row(state, now, has_recovered), begins_epoch=True)
+
+    def _epoch_row(self, state: LogState, now: float, has_recovered: bool) -> bytes:
+        known = self.state
+        ttl = max(state.longest_ttl, known.longest_ttl, int(self._options.session_ttl * NANOSECONDS))
+        if state.last.position or has_recovered:
+            newest = max(state.machine, known.machine, key=lambda machine: machine.epoch)
+            try:
+                command = gate_command(newest, now, ttl / NANOSECONDS, recovered=bool(state.last.position))
+            except ValueError as error:
+                raise ConfigurationError(str(error)) from error
+        else:
+            # A new group grants locks immediately. The previous minute keeps its epoch below that of any successor.
+            command = commands.set_epoch(max(1, epoch_at(now) - 1))
+        protocol = state.machine.protocol if state.last.position else NEWEST
+        return Body(
+            protocol, NEWEST, 0, ttl, int(now * NANOSECONDS), epoch=(command, known.machine.applied_index)
+        ).encode()
+
+    def receive(self, response: Page | Fetched) -> None:
+        self.problem = ""
+        if isinstance(response, Fetched):
+            assert self._download is not None, "no snapshot was requested"
+            self._download.receive(response.part)
+        elif not response.is_known or (not response.head and self.state.last.position):
+            self._reload(response)
+        else:
+            self._follow(response)
+
+    def _reload(self, page: Page) -> None:
+        if self._rebuilt is not None:
+            self.problem = _MISSING
+        elif page.is_known is False:
+            self._has_diverged = True
+        self.is_synced = self._needs_epoch = False
+        self._download, self._rebuilt = Download(self._options, self._background), None
+
+    def _follow(self, page: Page) -> None:
+        rebuilt = self._rebuilt
+        for row in page.rows:
+            (self._apply if rebuilt is None else rebuilt.apply)(row)
+        state = rebuilt or self.state
+        if rebuilt is not None:
+            rebuilt.machine.drop_changes()
+            rebuilt.machine.take_lock_events()
+            rebuilt.machine.take_session_events()
+        is_usable = page.is_intact and (rebuilt is None or self._may_replace(rebuilt))
+        is_at_head = state.last.position == page.head
+        self._needs_epoch = is_at_head and not is_usable
+        self.is_synced = is_usable and (is_at_head or self.is_synced)
+        if rebuilt is not None and self.is_synced:
+            if self._has_diverged:
+                _log.warning(
+                    "PostgreSQL has lost writes that this process had seen, as after a failover or a restore. The "
+                    "config map and job records are now older, so jobs may run again."
+                )
+            self._rebuilt, self._has_diverged = None, False
+            self._install(rebuilt)
+
+    def _may_replace(self, rebuilt: LogState) -> bool:
+        """Return whether tokens and revisions keep increasing if `rebuilt` replaces the current copy."""
+        old, new = self.state.machine, rebuilt.machine
+        is_same_history = not self._has_diverged and self.state.group_number in (0, rebuilt.group_number)
+        is_later_epoch = new.epoch > old.epoch or (is_same_history and new.epoch == old.epoch)
+        return is_later_epoch and new.applied_index >= old.applied_index

@@ -1,0 +1,219 @@
+"""The state that the log's rows determine. It uses no I/O and no clock, so every process computes the same result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+import msgpack
+
+from coord._backends.backup.new_group import derive_initial_state
+from coord._backends.postgres.body import Body, check_protocol, damaged, decode
+from coord._backends.postgres.link import Row, RowId
+from coord._consensus.machine import command_checks, commands
+from coord._consensus.machine.sessions import ending_key
+from coord._consensus.machine.state_machine import Machine, Outcome
+from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.wire.version import NEWEST
+from coord.options import Options
+
+#: The log has no leader, so all commands have the same Raft term.
+TERM = 1
+#: Log indexes skipped when rows may have been lost, so that no revision is reused. A token has room for 32,768 gaps.
+_INDEX_GAP = 1 << 24
+#: A snapshot is due when the rows since the last one weigh this much, or as much as the config map if that is more. A
+#: row weighs its size plus `_ROW_WEIGHT`.
+_CHECKPOINT_WEIGHT, _ROW_WEIGHT = 4 << 20, 2 << 10
+#: The rows since this many earlier checkpoints are kept, so that a slow process rarely needs a snapshot.
+_CHECKPOINTS_KEPT = 4
+
+
+class Renewal(NamedTuple):
+    """The last accepted renewal of a session."""
+
+    position: int
+    #: Cluster time.
+    time: int
+    #: The newest protocol version that the session's process supports.
+    supports: int
+    #: Nanoseconds that other processes have since waited for the next renewal, measured on their monotonic clocks.
+    silence: int = 0
+
+
+def lease_bound(ttl: int) -> int:
+    """Return the longest time that a lease with this TTL can last on another clock. See `Options.lease`."""
+    return ttl - min(250_000_000, ttl // 40)
+
+
+class LogState:
+    """The state machine, and the additional state that replaces a leader's memory."""
+
+    def __init__(self, options: Options) -> None:
+        self.machine = Machine(history_revisions=options.history_revisions, history_bytes=options.history_bytes)
+        self.last = RowId()
+        #: Distinguishes this group from an earlier one with the same name.
+        self.group_number = 0
+        #: The longest session TTL that any process has used.
+        self.longest_ttl = 0
+        #: By session. Every live session has one.
+        self.renewals: dict[int, Renewal] = {}
+        #: The positions of the latest rows at which a snapshot was due, oldest first.
+        self.checkpoints: tuple[int, ...] = ()
+        self._weight = 0
+        #: The clock of the last row's writer.
+        self._clock = 0
+        #: The cluster time by which the leases from lost rows have ended.
+        self._leases_end = 0
+
+    # -- queries
+
+    @property
+    def is_checkpoint(self) -> bool:
+        return self.checkpoints[-1:] == (self.last.position,)
+
+    @property
+    def keep_from(self) -> int:
+        """The oldest row that must be kept once the snapshot of the last checkpoint is stored."""
+        return self.checkpoints[0] if len(self.checkpoints) > _CHECKPOINTS_KEPT else 0
+
+    def common_protocol(self) -> int:
+        """Return the newest protocol version that this process and all live sessions support."""
+        if self.machine.protocol == NEWEST:
+            return NEWEST
+        return min([NEWEST, *(renewal.supports for renewal in self.renewals.values())])
+
+    def is_overdue(self, session: int) -> bool:
+        """Return whether a session has missed its TTL according to the wall clocks, which cannot prove that."""
+        found = self.machine.sessions.get(session)
+        return found is not None and self.machine.time - self.renewals[session].time > found.ttl
+
+    def silence_needed(self, session: int) -> int:
+        """Return the silence after which a live session expires, in nanoseconds."""
+        ttl = self.machine.sessions[session].ttl
+        # The slightly shorter wait fits into the default timeout of a script that finds a dead holder.
+        return lease_bound(ttl) if self.is_overdue(session) else ttl
+
+    @property
+    def is_gate_overdue(self) -> bool:
+        """Whether the lock gate stays closed only because no process has watched the lost leases run out."""
+        return 0 < self.machine.locks.gate.opens_at == self._leases_end
+
+    # -- applying rows
+
+    def apply(self, row: Row) -> tuple[int, list[Outcome]]:
+        """Apply the next row. Return the session that it renewed or 0, and the outcomes of its commands.
+
+        Raises IdentityError if the row needs a newer release, and StorageError if it is damaged.
+        """
+        machine, position = self.machine, row.id.position
+        if position != self.last.position + 1:
+            raise damaged(f"coord.log lacks row {self.last.position + 1}")
+        body = decode(position, row.body)
+        machine.protocol, self.longest_ttl = max(machine.protocol, body.protocol), max(self.longest_ttl, body.ttl)
+        if position > 1:
+            self._advance_time(row.id.wall, body)
+        self.last, self._clock = row.id, body.clock
+        if body.epoch is not None:
+            self._begin_epoch(*body.epoch)
+        if (due := machine.next_due()) is not None and due <= machine.time:
+            self._run(commands.tick())
+        for report in body.silent:
+            self._record_silence(*report)
+        outcomes = [outcome for command in body.commands if (outcome := self._run(command))]
+        renewed = self._renew(body)
+        self._weight += len(row.body) + _ROW_WEIGHT
+        if self._weight >= max(_CHECKPOINT_WEIGHT, machine.store.state_bytes):
+            self._weight, self.checkpoints = 0, (*self.checkpoints[-_CHECKPOINTS_KEPT:], position)
+        return renewed, outcomes
+
+    def _run(self, command: bytes) -> Outcome | None:
+        return self.machine.apply(self.machine.applied_index + 1, TERM, self.machine.time, command)
+
+    def _advance_time(self, wall: int, body: Body) -> None:
+        """Advance the cluster time by the time since the previous row, unless the server's clock may have jumped."""
+        machine, elapsed = self.machine, wall - self.last.wall
+        if body.expected is not None:
+            if body.expected[0] <= self.last.wall and wall <= body.expected[1]:
+                machine.clock.advance(machine.time + elapsed)
+        elif (gap := min(elapsed, body.clock - self._clock)) > 0:
+            # No monotonic clock has measured this gap. Two wall clocks are enough to expire keys, but not leases.
+            locks = machine.locks
+            locks.ttls.postpone(gap)
+            if locks.gate.opens_at and self._leases_end > machine.time:
+                self._leases_end += gap
+                locks.gate = locks.gate._replace(opens_at=max(locks.gate.opens_at, self._leases_end))
+            machine.clock.advance(machine.time + gap)
+
+    def _begin_epoch(self, command: bytes, used_index: int) -> None:
+        machine = self.machine
+        operation, epoch, *_ = command_checks.decode(command, machine.protocol)
+        if epoch <= machine.epoch:
+            return  # another process was first
+        self.group_number = self.group_number or self.last.wall
+        if operation == commands.SET_EPOCH:
+            self._run(command)
+            return
+        gap = _INDEX_GAP + max(0, used_index - machine.applied_index)
+        machine.restore(derive_initial_state(machine, TERM, gap, command).chunks())
+        self._leases_end = machine.time + lease_bound(self.longest_ttl)
+
+    def _record_silence(self, session: int, position: int, silence: int) -> None:
+        machine, renewal = self.machine, self.renewals.get(session)
+        if renewal is None or renewal.position != position or not machine.has_session(session):
+            return
+        self.renewals[session] = renewal._replace(silence=max(silence, renewal.silence))
+        if silence < self.silence_needed(session):
+            return
+        record, locks = machine.sessions[session], machine.locks
+        holds = [hold for request in sorted(record.requests) if (hold := locks.hold(session, request))]
+        self._run(commands.expire_session(session, TERM))
+        # A lock-delay counts from the end of the TTL, which is long past if no process was running at that time.
+        for hold in holds:
+            lock = locks.record(hold.name)
+            is_own = lock is not None and hold.slot in lock.delays and lock.delays[hold.slot][2] == hold.owner
+            if lock is not None and is_own and renewal.time + record.ttl + hold.delay <= machine.time:
+                locks.lift_delay(lock, hold.slot)
+                locks.pump(lock, machine.applied_index, machine.time)
+
+    def _renew(self, body: Body) -> int:
+        machine, session, renewals = self.machine, body.session, self.renewals
+        # A session that must end is not renewed, as in `coord._member.leader_tasks`.
+        renewed = machine.has_session(session) and not (
+            session in renewals
+            and (
+                machine.store.value(ending_key(session)) is not None
+                or any(holder == session for holder, _ in machine.locks.ttls.undelivered)
+            )
+        )
+        if renewed:
+            renewals[session] = Renewal(self.last.position, machine.time, body.supports)
+        if len(renewals) > len(machine.sessions):
+            self.renewals = {id: renewal for id, renewal in renewals.items() if machine.has_session(id)}
+        return session if renewed else 0
+
+    # -- snapshots
+
+    def header(self) -> bytes:
+        """Encode everything except the state machine's own snapshot."""
+        encoded: bytes = msgpack.packb(
+            (
+                *(self.machine.protocol, self.group_number, self.longest_ttl, list(self.renewals.items())),
+                *(self.checkpoints, self._weight, self._clock, self._leases_end),
+            )
+        )
+        return encoded
+
+    def restore(self, row: RowId, header: bytes, chunks: Iterable[bytes], yield_gil: Callable[[], None]) -> None:
+        """Load a snapshot into this empty state. Raises the same errors as `apply`."""
+        try:
+            protocol, *fields = msgpack.unpackb(header, use_list=False)
+            check_protocol(protocol)
+            self.group_number, self.longest_ttl, renewals, self.checkpoints, *fields = fields
+            self._weight, self._clock, self._leases_end = fields
+            self.renewals = {session: Renewal(*renewal) for session, renewal in renewals}
+            state = read_state(chunks, yield_gil)
+        except (ValueError, TypeError, msgpack.UnpackException) as error:
+            raise damaged(f"the snapshot at row {row.position} is invalid ({error})") from error
+        state.store.compared = True  # nothing watches this state yet
+        self.machine.install(state)
+        self.machine.protocol, self.last = protocol, row

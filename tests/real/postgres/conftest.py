@@ -1,0 +1,33 @@
+"""A PostgreSQL server for each test module, and a new group for each test."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+from support.waiting import MAX_WAIT
+from transactions.conftest import pgbouncer, postgres, postgres_template  # noqa: F401
+
+
+@pytest.fixture
+def url(postgres):  # noqa: F811
+    return f"postgresql://app@127.0.0.1:{postgres.port}/one"
+
+
+@pytest.fixture
+def group():
+    return f"group-{secrets.token_hex(4)}"
+
+
+@pytest.fixture
+def connect(url, group):
+    """Return a function that starts a client of the test's group. The clients are stopped after the test."""
+    with ExitStack() as clients:
+
+        def start(address=url, **arguments):
+            return clients.enter_context(coord.connect(address, **{"group": group, "timeout": MAX_WAIT, **arguments}))
+
+        yield start

@@ -7,6 +7,7 @@ from typing import Literal
 
 from coord._backends.client import ClientBackend, check_addresses
 from coord._backends.extras import loading
+from coord._backends.stores import is_postgres_url
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, backend_of
@@ -94,7 +95,7 @@ class Client(Coordinator):
                 self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
             )
             self.config = EtcdConfigMap(self._caller)
-        elif isinstance(addresses, str) and addresses.startswith(("postgres://", "postgresql://")):
+        elif isinstance(addresses, str) and is_postgres_url(addresses):
             with loading("PostgreSQL"):
                 from coord._backends.postgres.backend import PostgresBackend
             self._backend = PostgresBackend(

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Literal
 
 import coord.peer_list as peer_list
+from coord._backends.stores import is_postgres_url
 from coord._consensus.security.keys import Keys, with_allowed
 from coord._platform import variables
 from coord._platform.paths import expand_path
@@ -67,9 +68,13 @@ class Settings:
         return isinstance(self.endpoints, str) and self.endpoints.startswith(_ETCD)
 
     @property
+    def is_postgres(self) -> bool:
+        return is_postgres_url(self.endpoints)
+
+    @property
     def addresses(self) -> Sequence[str] | str:
         """The `addresses` argument of `coord.Client`. Raises ConfigurationError for a misplaced login."""
-        if not isinstance(self.endpoints, str) or self.is_etcd:
+        if not isinstance(self.endpoints, str) or self.is_etcd or self.is_postgres:
             return self.endpoints or ()
         # The usual errors would quote the password, or a part of it if it contains a comma.
         if any("@" in item and not item.startswith("ipc://") for item in split_list(self.endpoints)):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from coord._features.calls.remote_view import RemoteView
 
 #: How long a probe waits for the loop or for a client's attached member, in seconds.
-_PROBE_SECONDS = 1.0
+PROBE_SECONDS = 1.0
 #: A loop that has not started an iteration for this many seconds after a call is considered stuck, not just starved.
 _STUCK_SECONDS = 30.0
 #: A member whose state is older than this many seconds is lagging or partitioned.
@@ -52,7 +52,7 @@ class Health(ABC):
         if loop is None:
             return ""
         try:
-            loop.call(_nothing, _PROBE_SECONDS)
+            loop.call(_nothing, PROBE_SECONDS)
         except Unavailable as error:
             return str(error) if loop.clock() - loop.engine.now > _STUCK_SECONDS else ""
         except CoordError as error:
@@ -101,7 +101,7 @@ class Health(ABC):
     def _check_on_loop(self, why_not: Callable[[Loop], str]) -> str:
         try:
             loop = self._started()
-            found: str = loop.call(lambda: why_not(loop), _PROBE_SECONDS)
+            found: str = loop.call(lambda: why_not(loop), PROBE_SECONDS)
         except CoordError as error:
             return str(error)
         return found
@@ -134,7 +134,7 @@ class MemberHealth(Health):
         return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = loop.call(lambda: member_of(loop).report.build(), _PROBE_SECONDS)
+        report: dict[str, Any] = loop.call(lambda: member_of(loop).report.build(), PROBE_SECONDS)
         return report
 
 
@@ -165,7 +165,7 @@ class ClientHealth(Health):
         return f"{leader} leads" if leader else "this client knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        report: dict[str, Any] = json.loads(self._view().query("report", timeout=_PROBE_SECONDS).value)
+        report: dict[str, Any] = json.loads(self._view().query("report", timeout=PROBE_SECONDS).value)
         return report
 
 
@@ -181,7 +181,7 @@ class WorkerHealth(ClientHealth):
             self._started()
             view = self._view()
             if view.local_member() == self._member() and (
-                reason := view.query("readiness", timeout=_PROBE_SECONDS, optional=True).value
+                reason := view.query("readiness", timeout=PROBE_SECONDS, optional=True).value
             ):
                 return str(reason)
         except CoordError as error:

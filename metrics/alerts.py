@@ -184,8 +184,9 @@ ALERTS = (
         CRITICAL,
         "1m",
         "max by (group) (coord_raft_has_leader) == 0",
-        f"{_GROUP} has no Raft leader, so it cannot accept writes or grant locks.",
-        "Check that a majority of the group's members are running and can reach each other.",
+        f"{_GROUP} has no Raft leader or cannot use its database, so it cannot accept writes or grant locks.",
+        "Check that a majority of the group's members are running and can reach each other. On PostgreSQL, the "
+        "workers' logs give the reason.",
     ),
     Alert(
         "CoordMemberNoLeader",
@@ -193,8 +194,8 @@ ALERTS = (
         "2m",
         f"{per_node('coord_raft_has_leader')} == 0 and on (group) coord_raft_has_leader == 1 "
         f"unless on (group, node) {_SPARES}",
-        f"{_MEMBER} has no Raft leader, although other members have one.",
-        "Check the member's log for rejected connections, and check that the other members can reach it.",
+        f"{_NODE} has no Raft leader or cannot use the database, although other nodes work.",
+        "Check the node's log for rejected connections. With Raft, check that the other members can reach it.",
     ),
     Alert(
         "CoordTwoLeaders",

@@ -89,7 +89,11 @@ class StatusView(Protocol):
 #: The name and help text of each gauge, and a function that reads its value from a status.
 _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
     ("coord_raft_is_leader", "1 if this member is the leader.", lambda s: s.role == "leader"),
-    ("coord_raft_has_leader", "1 if this member has a leader.", lambda s: s.leader is not None),
+    (
+        "coord_raft_has_leader",
+        "1 if this member has a leader. On PostgreSQL, 1 if the database is usable.",
+        lambda s: s.leader is not None,
+    ),
     ("coord_raft_quorum_ok", "1 if a quorum is reachable from this member.", lambda s: s.quorum_ok),
     ("coord_raft_term", "Current term.", lambda s: s.term),
     ("coord_raft_commit_index", "Last log index known to be committed.", lambda s: s.commit_index),

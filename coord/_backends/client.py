@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from coord._backends.dns_seeds import DnsResolver, parse_dns
 from coord._backends.member_config import check_group
-from coord._backends.metric_readers import ClientReader
+from coord._backends.metric_readers import ClientReader, WorkerReader
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
@@ -180,12 +180,16 @@ class ClientBackend:
 
     def _start_metrics(self, loop: Loop) -> None:
         if load(self._registry, self._site):
-            reader = ClientReader(self._caller, loop)
-            source = LocalSource(self._caller.group, self._caller.name, reader)
-            loop.periodic_tasks += source.catch_up, reader.load_job_records
+            source = LocalSource(self._caller.group, self._caller.name, self._make_reader(loop))
+            loop.periodic_tasks.append(source.catch_up)
             retries = loop.periodic_tasks if self._shares_port else None
             self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries)
             loop.keep_alive = self._caller  # only `stop` takes it out of the registry
+
+    def _make_reader(self, loop: Loop) -> WorkerReader:
+        reader = ClientReader(self._caller, loop)
+        loop.periodic_tasks.append(reader.load_job_records)
+        return reader
 
     def _stop_metrics(self) -> None:
         unexpose, self._unexpose = self._unexpose, None

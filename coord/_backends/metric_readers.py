@@ -25,6 +25,7 @@ from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.records import NEWEST
 from coord._features.jobs.store import CoordinatorStore
+from coord._member.indexed_state import IndexedState
 from coord._member.jobs import job_summaries
 from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
@@ -48,6 +49,20 @@ _SESSIONS_MAX = 5000
 
 def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
     return [(name, max(0.0, now - pause.since)) for name, pause in active_pauses(pauses, now).items()]
+
+
+def with_state(reading: MetricsReading, copy: IndexedState, now: float) -> MetricsReading:
+    """Add the metrics that are derived from the replicated state to `reading`. `now` is a Unix timestamp."""
+    jobs, shards = job_summaries(copy, now), copy.shard_index.summaries()
+    reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
+    reading.sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
+    locks = list(copy.machine.locks.records())
+    return reading._replace(
+        jobs=jobs,
+        schedules=copy.schedule_index.summaries(jobs, now),
+        paused=_paused(copy.schedule_index.pauses(), now),
+        led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
+    )
 
 
 class WorkerReader:
@@ -211,29 +226,15 @@ class MemberReader(WorkerReader):
 
     def read(self) -> MetricsReading:
         replica = member_of(self._loop)
-        locks, sessions = list(replica.machine.locks.records()), replica.machine.sessions
+        sessions = replica.machine.sessions
         # A member without a leader may not know the newest sessions.
         is_current = replica.core.leader is not None and len(sessions) <= _SESSIONS_MAX
-        jobs = job_summaries(replica, self._loop.wall_clock())
-        return (
-            super()
-            .read()
-            ._replace(
-                jobs=jobs,
-                schedules=replica.schedule_index.summaries(jobs, self._loop.wall_clock()),
-                paused=_paused(replica.schedule_index.pauses(), self._loop.wall_clock()),
-                led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
-                sessions=tuple(sessions) if is_current else None,
-            )
-        )
+        reading = super().read()._replace(sessions=tuple(sessions) if is_current else None)
+        return with_state(reading, replica, self._loop.wall_clock())
 
     def _sample(self) -> Sample:
         status = self.status()
-        sample = member_sample(status.name, status, self.current_counters())
-        shards = member_of(self._loop).shard_index.summaries()
-        sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
-        sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
-        return sample
+        return member_sample(status.name, status, self.current_counters())
 
     def current_counters(self) -> Counters:
         counters = self.counters

@@ -8,6 +8,7 @@ import time
 from itertools import islice
 from typing import Any
 
+from coord._client.counters import Counters
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import LockRecord
 from coord._consensus.machine.transaction_table import INTENT, Decision
@@ -23,6 +24,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
 from coord._member import queries
 from coord._member.elastic.manager import ElasticManager
+from coord._member.indexed_state import IndexedState
 from coord._member.jobs import job_summaries
 from coord._member.leader_history import LeaderHistory
 from coord._member.peer_monitor import PeerMonitor
@@ -51,6 +53,46 @@ _LISTS = (
 )
 
 
+def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
+    """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
+    machine, now = copy.machine, copy.group_time()
+    every = machine.locks.records()
+    first = list(islice(every, _LOCKS_MAX))
+    locks = [lock for lock in first if not is_shard_lock(lock.name)]
+    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
+    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+    # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
+    jobs = sorted(job_summaries(copy, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
+    schedules = sorted(copy.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+    # The page marks a schedule as paused only if its pause is listed.
+    listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, copy.schedule_index.pauses()
+    pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
+    shards = sorted(copy.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
+    return {
+        "applied_index": machine.applied_index,
+        "turns": counters.iterations,
+        "lag_bounds": counters.loop_lag.bounds,
+        "lag_counts": list(counters.loop_lag.buckets),
+        "jobs": [job._asdict() for job in jobs[:_ROWS_MAX]],
+        "job_count": len(jobs),
+        "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
+        "schedule_count": len(schedules),
+        "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
+        "pause_count": len(pauses),
+        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
+        "shard_count": len(shards),
+        "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
+        "election_count": len(elections),
+        "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
+        "lock_count": len(every) - len(first) + len(plain),
+        "sessions": [_session(session) for session in queries.sessions(copy, _ROWS_MAX)],
+        "session_count": len(machine.sessions),
+        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
+        "key_count": len(machine.store),
+        "revision": machine.store.revision,
+    }
+
+
 class Report:
     def __init__(
         self,
@@ -69,23 +111,12 @@ class Report:
         """Return the data for the status page. Call this on the event loop thread. Durations are in seconds. Lists may
         be truncated, and each field that ends in `_count` gives the full length of the corresponding list."""
         replica = self._replica
-        core, machine, counters = replica.core, replica.machine, replica.counters
-        every = machine.locks.records()
-        first = list(islice(every, _LOCKS_MAX))
-        locks = [lock for lock in first if not is_shard_lock(lock.name)]
-        elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
-        plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+        core, machine = replica.core, replica.machine
         now = replica.group_time()
         in_doubt, paxos = machine.transactions.unfinished(), self._registers.paxos
         three_phase = [] if paxos is None else _three_phase_rows(paxos)
-        # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
-        jobs = sorted(job_summaries(replica, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
-        schedules = sorted(replica.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
-        # The page marks a schedule as paused only if its pause is listed.
-        listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, replica.schedule_index.pauses()
-        pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
-        shards = sorted(replica.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
         report = {
+            **state_report(replica, replica.counters),
             "node": core.name,
             "role": self._status.role(),
             "term": core.term,
@@ -93,36 +124,15 @@ class Report:
             "quorum_ok": self._status.quorum_ok(),
             "quorum": majority(len(core.voters)),
             "commit_index": core.commit,
-            "applied_index": machine.applied_index,
-            "turns": counters.iterations,
-            "lag_bounds": counters.loop_lag.bounds,
-            "lag_counts": list(counters.loop_lag.buckets),
             "members": [self._member(member) for member in self._status.members()],
             "history": [
                 {"ago": ago, "term": term, "leader": leader, "reason": reason}
                 for ago, term, leader, reason in reversed(self._leaders.ago())
             ],
-            "jobs": [job._asdict() for job in jobs[:_ROWS_MAX]],
-            "job_count": len(jobs),
-            "schedules": [schedule._asdict() for schedule in schedules[:_ROWS_MAX]],
-            "schedule_count": len(schedules),
-            "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
-            "pause_count": len(pauses),
-            "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
-            "shard_count": len(shards),
-            "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
-            "election_count": len(elections),
-            "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
-            "lock_count": len(every) - len(first) + len(plain),
-            "sessions": [_session(session) for session in queries.sessions(replica, _ROWS_MAX)],
-            "session_count": len(machine.sessions),
             "transactions": [*three_phase[:_ROWS_MAX], *(_transaction(record, now) for record in in_doubt[:_ROWS_MAX])],
             "transaction_count": len(in_doubt) + len(three_phase),
             "registers": [] if paxos is None else _registers(paxos),
             "register_count": 0 if paxos is None else paxos.acceptor.count,
-            "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
-            "key_count": len(machine.store),
-            "revision": machine.store.revision,
         }
         if self._elastic is not None:
             report["elastic"] = self._elastic_status(self._elastic)

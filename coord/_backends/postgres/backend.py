@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Literal, NoReturn, cast
+from typing import Literal, cast
 
 from coord._backends.client import ClientBackend
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
 from coord._backends.postgres.engine import PostgresEngine
+from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import UNSUPPORTED, PostgresView
 from coord._client.loop import Loop
@@ -83,7 +84,10 @@ class PostgresBackend(ClientBackend):
         return connection.server if connection.is_open else None
 
     def health(self) -> Health:
-        return _PostgresHealth(self._caller, self._caller.group)
+        return PostgresHealth(self._caller, self._caller.group)
+
+    def _make_reader(self, loop: Loop) -> PostgresReader:
+        return PostgresReader(self._caller, loop)
 
     def _make_loop(self) -> Loop:
         caller = self._caller
@@ -106,15 +110,3 @@ class PostgresBackend(ClientBackend):
     def _await_attached(self, loop: Loop, deadline: float) -> bool:
         engine = cast(PostgresEngine, loop.engine)
         return bool(loop.when(lambda: not engine.freshness.is_blank or None, deadline))
-
-
-class _PostgresHealth(Health):
-    def _make_report(self, loop: Loop) -> NoReturn:
-        raise Unsupported("The status report is not supported on PostgreSQL.")
-
-    def _why_not_ready(self, loop: Loop) -> str:
-        engine = cast(PostgresEngine, loop.engine)
-        return "" if engine.can_send else engine.problem
-
-    def _why_not_leader(self, loop: Loop) -> str:
-        return "a group in PostgreSQL has no leader"

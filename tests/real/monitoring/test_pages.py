@@ -180,7 +180,7 @@ def test_idle_connections_time_out(port: int, monkeypatch: pytest.MonkeyPatch) -
 def test_livez_distinguishes_a_stuck_loop_from_a_late_one(
     single_node: coord.Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "_PROBE_SECONDS", 0.1)
+    monkeypatch.setattr(health, "PROBE_SECONDS", 0.1)
     app = http.wsgi(single_node, CollectorRegistry())
     known = json.loads(call_wsgi(app, "/report.json")[1])
     monkeypatch.setattr(health, "_REPORT_SECONDS", 0.0)

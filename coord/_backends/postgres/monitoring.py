@@ -1,0 +1,80 @@
+"""The health checks, the status report and the metrics. They read this process's copy, and send no queries."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from coord._backends.metric_readers import WorkerReader, with_state
+from coord._backends.postgres.engine import PostgresEngine
+from coord._backends.postgres.state import TERM
+from coord._client.loop import Loop
+from coord._features.calls.caller import Caller
+from coord._member.jobs import JobIndex
+from coord._member.report import state_report
+from coord._member.schedules import ScheduleIndex
+from coord._member.shards import ShardIndex
+from coord.errors import Unavailable
+from coord.health import PROBE_SECONDS, Health
+from coord.metrics.by_name import MetricsReading
+from coord.metrics.families import Sample, client_sample
+
+
+class _IndexedCopy:
+    """Implements `coord._member.indexed_state.IndexedState`."""
+
+    def __init__(self, engine: PostgresEngine) -> None:
+        self.machine, self.group_time = engine.machine, engine.group_time
+        self.job_index, self.schedule_index = JobIndex(self.machine.store), ScheduleIndex(self.machine.store)
+        self.shard_index = ShardIndex(self.machine)
+
+
+class PostgresHealth(Health):
+    _copy: _IndexedCopy | None = None
+
+    def _why_not_ready(self, loop: Loop) -> str:
+        engine = cast(PostgresEngine, loop.engine)
+        return "" if engine.can_send else engine.problem
+
+    def _why_not_leader(self, loop: Loop) -> str:
+        return "a group in PostgreSQL has no leader"
+
+    def _make_report(self, loop: Loop) -> dict[str, Any]:
+        report: dict[str, Any] = loop.call(lambda: self._build(cast(PostgresEngine, loop.engine)), PROBE_SECONDS)
+        return report
+
+    def _build(self, engine: PostgresEngine) -> dict[str, Any]:
+        if not engine.can_send:
+            raise Unavailable(f"PostgreSQL is unavailable: {engine.problem}")
+        if self._copy is None or self._copy.machine is not engine.machine:  # after a restart or a fork
+            self._copy = _IndexedCopy(engine)
+        return {
+            **state_report(self._copy, engine.counters),
+            "backend": "postgresql",
+            "node": self._caller.name,
+            "role": "client",
+            "term": TERM,
+            "leader": None,
+            "quorum_ok": True,
+            "commit_index": engine.machine.applied_index,
+            "members": [],
+        }
+
+
+class PostgresReader(WorkerReader):
+    """Reads the metrics of a client, and those that a member derives from the replicated state."""
+
+    def __init__(self, caller: Caller, loop: Loop) -> None:
+        super().__init__(caller, loop)
+        self._engine = cast(PostgresEngine, loop.engine)
+        self._copy = _IndexedCopy(self._engine)
+
+    def read(self) -> MetricsReading:
+        return with_state(super().read(), self._copy, self._loop.wall_clock())
+
+    def _sample(self) -> Sample:
+        sample, machine = client_sample(self.current_counters()), self._copy.machine
+        # The alerts use this gauge to ignore outdated copies, and to detect that the group is unavailable.
+        sample.gauges["coord_raft_has_leader",] = self._engine.can_send
+        sample.gauges["coord_sessions",] = len(machine.sessions)
+        sample.gauges["coord_config_keys",] = len(machine.store)
+        return sample

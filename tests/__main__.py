@@ -19,11 +19,13 @@ COMMANDS = {
     "scheduling": "schedules for days or months in virtual time, with outages, restarts and changes of leader",
     "shards": "shards in virtual time, with kills, pauses and partitions of workers and members",
     "elastic": "elastic groups in virtual time: roll-outs, scaling, kills and bootstrap by DNS",
+    "postgres-simulation": "the PostgreSQL backend in virtual time: failovers, restores, clock steps, kills and pauses",
     "exhaustive": "every order of events, in a scope of your choice",
     "fuzz": "coverage-guided fuzzing of all code that reads untrusted bytes",
     "faults": "real processes, sockets and disks under real faults",
     "locks": "eight contenders for one lock under real faults",
     "transactions": "the crash matrix of two-phase commit, on PostgreSQL and SQLite",
+    "postgres": "workers on PostgreSQL: kills, pauses, crashes, a full disk, clock steps, restores and failovers",
     "registers": "gaps and rates of registers beside those of the map",
     "membership": "adding, removing and replacing members under load; API misuse; hundreds of clients",
     "opening": "processes that share a member, with repeated kills of the process that runs it",
@@ -43,8 +45,10 @@ _MODULES = {
     "sharded": "campaigns.shards",
     "scheduled": "campaigns.schedules",
     "mutants": "simulation.mutant_search",
+    "postgres-simulation": "postgres.simulate",
     "rollouts": "elastic.rollouts",
     "kubernetes": "k8s",
+    "postgres": "postgres.campaign",
 }
 
 

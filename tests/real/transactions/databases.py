@@ -78,6 +78,8 @@ class Postgres:
 
     def __init__(self, prepared=20, template=None, **settings):
         self.port, self._process, self._template = free_port(), None, template
+        #: Additional environment variables for the server.
+        self.environment = {}
         # No test crashes the operating system, so only measurements need fsync.
         self.settings = {"max_prepared_transactions": prepared, "fsync": "off", "wal_keep_size": "64MB", **settings}
 
@@ -127,7 +129,8 @@ class Postgres:
                 where = ["-D", "data", "-h", "127.0.0.1", "-p", str(self.port), "-k", ""]
                 settings = [f"--{name}={value}" for name, value in self.settings.items()]
                 command = [program("postgres"), *where, "--dynamic_shared_memory_type=mmap", *settings]
-                self._process = subprocess.Popen(command, stderr=subprocess.DEVNULL, **self._as)
+                environment = {**os.environ, **self.environment}
+                self._process = subprocess.Popen(command, stderr=subprocess.DEVNULL, env=environment, **self._as)
             with suppress(psycopg.OperationalError):
                 return self.ask("SELECT 1")
 

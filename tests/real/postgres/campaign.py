@@ -1,0 +1,67 @@
+"""Run workers on real PostgreSQL servers under faults, and check their histories.
+
+Each scenario has its own server, and four workers with the default timings, two of which use PgBouncer. In the
+"newcomer" scenarios, a new process is the first to write after the fault. "full-disk" needs root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from campaigns.command import Runner, table
+from campaigns.parent import call_all
+from postgres.campaign_checks import check_locks, check_writes
+from postgres.campaign_harness import LARGE_VALUES, Deployment
+from postgres.campaign_scenarios import SCENARIOS, add_worker, recover
+from transactions.databases import Postgres
+
+HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
+#: A scenario with fewer holds or acknowledged writes has shown nothing.
+_HOLDS_MIN, _WRITES_MIN = 15, 40
+#: Seconds between the starts of two scenarios, which use the most CPU time at their start.
+_STAGGER_SECONDS = 5
+
+
+def run(name, template, directory):
+    scenario, make_server = SCENARIOS[name]
+    with make_server(template=template) as server, Deployment(server, directory, **LARGE_VALUES) as deployment:
+        for pooled in (False, False, True, True):
+            add_worker(deployment, pooled)
+        recover(deployment)
+        scenario(deployment)
+        recover(deployment)
+        call_all(deployment.alive, "stop_load")
+        final, *others = call_all(deployment.alive, "entries")
+    assert all(other == final for other in others), "the workers' config maps differ"
+    holds, (writes, lost) = check_locks(deployment), check_writes(deployment, final)
+    assert deployment.faults and holds >= _HOLDS_MIN and writes >= _WRITES_MIN, f"only {holds} holds, {writes} writes"
+    assert bool(lost) == bool(deployment.losses), f"{lost} writes were lost, so the scenario missed its purpose"
+    return deployment.faults, holds, writes, lost, "0" if deployment.split is None else "0 within each side"
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python tests postgres", description=__doc__)
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (default: all)")
+    parser.add_argument("--keep", action="store_true", help="keep the logs and histories of scenarios that pass")
+    options = parser.parse_args()
+    if unknown := [name for name in options.scenarios if name not in SCENARIOS]:
+        parser.error(f"unknown scenario {unknown[0]!r}. Choose from {', '.join(SCENARIOS)}.")
+    names, runner, results = options.scenarios or list(SCENARIOS), Runner("postgres", keep=options.keep), []
+    # The scenarios mostly wait for leases, so they all run concurrently.
+    with Postgres() as template, ThreadPoolExecutor(len(names)) as pool:
+        template.ask("CHECKPOINT")
+        template.stop()
+        for name in names:
+            results.append(pool.submit(runner.attempt, name, partial(run, name, template)))
+            time.sleep(_STAGGER_SECONDS)
+        rows = [result.result() or ("", "", "", "", "FAILED") for result in results]
+    print(table(HEAD, [(name, *map(str, row)) for name, row in zip(names, rows, strict=True)]))
+    return runner.finish()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,220 @@
+"""The scenarios of the campaign. Each injects faults into a deployment whose four workers are under load."""
+
+from __future__ import annotations
+
+import random
+import time
+from concurrent.futures import wait
+from functools import partial
+
+from campaigns.parent import call_all
+from coord._platform.clock import clock
+from postgres.campaign_harness import GRANT_WAIT, LARGE
+from postgres.campaign_servers import SmallDiskPostgres, SteppedPostgres
+from support.waiting import MAX_WAIT, until
+from transactions.databases import Postgres
+
+HOUR = 3600
+
+
+def add_worker(deployment, pooled=False):
+    worker = deployment.spawn(pooled=pooled)
+    worker.call("start_load")
+    return worker
+
+
+def recover(deployment):
+    """Wait until every worker has held a lock and written a key, and then let the load run."""
+    for worker in deployment.alive:
+        worker.acquire("recovery")
+        worker.call("release", name="recovery")
+        worker.call("write")
+    time.sleep(5)
+
+
+def _take_over(successor, name, token):
+    assert successor.acquire(name) > token, "the token did not rise"
+    successor.call("release", name=name)
+
+
+def kills(deployment):
+    for number in range(6):
+        victim, successor = random.sample(deployment.alive, 2)
+        token = victim.acquire("kept", ttl=600 if number % 2 else None)
+        time.sleep(random.uniform(0, 2))
+        victim.kill()
+        deployment.faults += 1
+        add_worker(deployment, victim.is_pooled)
+        _take_over(successor, "kept", token)
+
+
+def freezes(deployment):
+    for number, victim in enumerate(deployment.alive * 2):
+        others = [worker for worker in deployment.alive if worker is not victim]
+        token = victim.acquire("kept")
+        # PgBouncer's sockets add so much buffer space that the server would not block.
+        has_result = number < 4 and not victim.is_pooled
+        if has_result:
+            deployment.freeze_with_unread_result(victim, others[0])
+        else:
+            victim.pause()
+        deployment.faults += 1
+        call_all(others, "write")
+        assert not has_result or deployment.blocked_queries(), "the result was read before the others wrote"
+        _take_over(random.choice(others), "kept", token)
+        victim.link.heal()
+        victim.resume()
+        assert not victim.call("is_held", name="kept")
+        victim.call("release", name="kept")
+
+
+def cuts(deployment):
+    for victim in deployment.alive:
+        for way in random.sample(["request", "answer"], 2):
+            victim.link.hold(way)
+            time.sleep(random.uniform(0.5, 2))
+            victim.link.reset()  # a request that was held back reaches the server late
+            time.sleep(random.uniform(0, 1))
+            victim.link.heal()
+            victim.call("write")
+        token = victim.acquire("kept")
+        victim.link.cut()
+        _take_over(random.choice([worker for worker in deployment.alive if worker is not victim]), "kept", token)
+        victim.link.heal()
+        victim.call("release", name="kept")
+        deployment.ask("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+        deployment.pooler.kill()
+        deployment.pooler.start()
+        deployment.faults += 5
+
+
+def crashes(deployment):
+    """The second crash comes while the first still delays grants. The server's default is an asynchronous commit."""
+    holder, successor, *_ = deployment.alive
+    token = holder.acquire("kept")
+    holder.link.cut()
+    for crash in (deployment.server.kill, deployment.server.stop):
+        successor.call("write")
+        crash()
+        deployment.server.start()
+        deployment.faults += 1
+    _take_over(successor, "kept", token)
+    holder.link.heal()
+
+
+def full_disk(deployment):
+    holder, writer, *_ = deployment.alive
+    token = holder.acquire("kept")
+    deployment.server.fill_disk()
+    deployment.faults += 1
+    for _ in range(100):
+        if wait([write := writer.ask("put", key="large", size=LARGE)], 15).not_done:
+            break
+    else:
+        raise AssertionError("the full disk never stopped a write")
+    deployment.server.free_disk()
+    write.result(MAX_WAIT)
+    holder.call("release", name="kept")
+    _take_over(writer, "kept", token)
+
+
+def clock_steps(deployment):
+    """Step the clocks while a worker holds a plain lock and one with a TTL. It must keep both."""
+    holder, locks = deployment.alive[0], {"kept": None, "kept-ttl": 600}
+    for name, ttl in locks.items():
+        holder.acquire(name, ttl=ttl)
+    for with_workers in (False, True):
+        for newcomer_first in (False, True):
+            for offset in (5 * HOUR, -5 * HOUR, 0):
+                running, newcomer = deployment.alive, deployment.spawn(connect=False)
+                for worker in running if newcomer_first else ():
+                    worker.link.hold("request")
+                deployment.set_clocks(offset, workers=with_workers)
+                deployment.faults += 1
+                if not newcomer_first:
+                    call_all(running, "write")
+                newcomer.call("connect")
+                newcomer.call("write")
+                for worker in running:
+                    worker.link.heal()
+                time.sleep(3)
+                for name in locks:
+                    assert newcomer.call("acquire", name=name, timeout=0) is None, f"a step of {offset} s freed {name}"
+                    assert holder.call("is_held", name=name), f"a step of {offset} s ended the lease of {name}"
+                newcomer.call("stop")
+                newcomer.kill()
+
+
+def _lose_commits(deployment, lose, newcomer_first):
+    """Call `lose` while a partitioned worker validly holds a lock, whose grant the database loses."""
+    running = deployment.alive
+    holder, successor = deployment.spawn(), deployment.spawn(connect=False) if newcomer_first else running[0]
+    time.sleep(3)
+    call_all(running, "write")
+    token = holder.acquire("kept")
+    for worker in [holder, *running] if newcomer_first else [holder]:
+        worker.link.cut()
+    lose()
+    deployment.faults += 1
+    if newcomer_first:
+        successor.call("connect")
+    successor.call("write")
+    assert holder.call("is_held", name="kept"), "the fault took so long that the holder's lease had already ended"
+    grant = successor.ask("acquire", name="kept")
+    time.sleep(3)
+    for worker in running:
+        worker.link.heal()
+    assert grant.result(GRANT_WAIT) > token, "the token did not rise"
+    holder.link.heal()
+
+
+def restore(deployment, newcomer_first=False):
+    deployment.dump()
+    _lose_commits(deployment, partial(deployment.restore, "--clean"), newcomer_first)
+
+
+def failover(deployment, newcomer_first=False):
+    _lose_commits(deployment, partial(deployment.fail_over, deployment.add_stale_standby()), newcomer_first)
+
+
+def two_primaries(deployment):
+    """Promote a standby while the old primary keeps its workers.
+
+    Each side is then a correct group, and both grant the same lock. The new primary's tokens are higher, so fencing
+    rejects the old side. The old side's writes are lost when its workers move to the new primary.
+    """
+    old, standby, began = deployment.alive, deployment.add_stale_standby(), clock()
+    old[0].acquire("kept")
+    deployment.promote(standby)
+    deployment.faults += 1
+    new = [add_worker(deployment) for _ in range(2)]
+    token = new[0].acquire("kept")
+    assert old[0].call("is_held", name="kept"), "the old primary's holder was expected to stay valid"
+    time.sleep(10)
+    old[0].call("release", name="kept")
+    assert old[1].acquire("kept") < token, "the old primary granted a token that fencing would accept"
+    old[1].call("release", name="kept")
+    key = old[0].call("write")
+    call_all(old, "stop_load")
+    deployment.split = began, clock(), {worker.name for worker in old}
+    deployment.fail_over(standby)
+    until(lambda: key not in old[0].call("entries"), "the old side adopts the new primary's state")
+    assert old[0].call("acquire", name="kept", timeout=0) is None
+    assert new[0].call("is_held", name="kept"), "the old side's return ended a lease on the new primary"
+    call_all(old, "start_load")
+
+
+#: By name: the scenario, and its server.
+SCENARIOS = {
+    "kills": (kills, Postgres),
+    "freezes": (freezes, Postgres),
+    "cuts": (cuts, Postgres),
+    "crashes": (crashes, partial(Postgres, synchronous_commit="off", wal_writer_delay="10s")),
+    "full-disk": (full_disk, SmallDiskPostgres),
+    "clock-steps": (clock_steps, SteppedPostgres),
+    "restore": (restore, Postgres),
+    "restore-newcomer": (partial(restore, newcomer_first=True), Postgres),
+    "failover": (failover, Postgres),
+    "failover-newcomer": (partial(failover, newcomer_first=True), Postgres),
+    "two-primaries": (two_primaries, Postgres),
+}

@@ -66,6 +66,8 @@ class _Pending:
     #: The session and number of the renewal that the appended row carries.
     renewal: tuple[int, int] | None = None
     appends: bool = False
+    #: Whether the request has any effect, so that a stop waits for it.
+    writes: bool = False
     appended: int = 0
     head: float = math.inf
 
@@ -181,7 +183,8 @@ class PostgresEngine(EngineBase):
     def close_session(self) -> bool:
         if not self.own.leaving:
             self._silent += self._silence.unfinished(self.state, self.now)
-        return self.own.close() or bool(self._to_notify or self._pending or self._upload)
+        is_writing = self._pending is not None and self._pending.writes
+        return self.own.close() or is_writing or bool(self._to_notify or self._upload)
 
     def close(self, timeout: float = 0.0) -> None:
         """Do nothing, because the loop closes the connection."""
@@ -239,6 +242,11 @@ class PostgresEngine(EngineBase):
             return min(due, self._retry_at if self._retry_at > self.now else math.inf)
         return min(due, self._silence.due, self._tick_at(), self._poll_at())
 
+    @property
+    def _was_stalled(self) -> bool:
+        """Whether this process or the server has been unresponsive, which may have affected other processes too."""
+        return self.now - self._answered_at > 3 * self.options.keepalive
+
     def _stalls_at(self) -> float:
         return self._progress_at + max(_STALL_SECONDS, self.options.session_ttl / 3)
 
@@ -282,7 +290,7 @@ class PostgresEngine(EngineBase):
 
     def _next_request(self) -> links.Read | None:
         link, now, session = self.link, self.now, self.numbering.session
-        if now >= self._silence.due:
+        if now >= self._silence.due and not self._was_stalled:
             self._silent += self._silence.expired(self.state, now)
         entries: list[bytes] = []
         if (batch := self.outbox.remote(now)) is not None:
@@ -297,7 +305,7 @@ class PostgresEngine(EngineBase):
         request = links.Read(
             self.state.last, listen, self._to_notify, self._row(entries) if appends else b"", save=save
         )
-        self._pending = _Pending(now, self._reads, self._renewal, appends)
+        self._pending = _Pending(now, self._reads, self._renewal, appends, bool(appends or save or self._to_notify))
         self._listening, self._to_notify, self._reads, self._renewal = session, set(), [], None
         return request
 
@@ -368,7 +376,7 @@ class PostgresEngine(EngineBase):
         if not follower.is_synced:
             self._unsynced()
             return
-        if not self._was_synced or now - self._answered_at > 3 * self.options.keepalive:
+        if not self._was_synced or self._was_stalled:
             self._silence.restart(self.state, now)
         self._answered_at = now
         if not self._was_synced:

@@ -24,9 +24,8 @@ class SilenceTimer:
         self.due = now
 
     def renewed(self, state: LogState, session: int, now: float) -> None:
-        if session not in self._seen:
-            self.due = now
         self._seen[session] = state.renewals[session], now
+        self.due = min(self.due, now + state.silence_needed(session) / NANOSECONDS)
 
     def expired(self, state: LogState, now: float) -> list[tuple[int, int, int]]:
         """Return the reports that expire sessions, and update `due`."""

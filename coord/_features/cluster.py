@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 _ENDING_SECONDS = 1200.0
 
 
+def end_session(caller: Caller, session: int, timeout: float | None) -> None:
+    """Implement `Cluster.end_session`. The `coord` command also uses it on PostgreSQL, which has no `cluster`."""
+    ConfigMap(caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
+
+
 class Cluster:
     """A coordinator's handle on the group's membership and leader."""
 
@@ -119,7 +124,7 @@ class Cluster:
                 f"session={session!r} is invalid. Pass the id of a session as an int. The coord command prints ids in "
                 "hexadecimal, so convert them with int(text, 16)."
             )
-        ConfigMap(self._caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
+        end_session(self._caller, session, timeout)
 
     # -- leadership
 

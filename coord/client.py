@@ -7,7 +7,7 @@ from typing import Literal
 
 from coord._backends.client import ClientBackend, check_addresses
 from coord._backends.extras import loading
-from coord._backends.stores import is_postgres_url
+from coord._backends.stores import store_of
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, backend_of
@@ -69,7 +69,7 @@ class Client(Coordinator):
             the others. The client picks one address at random as its preferred member, and uses other members only
             while that member is unavailable. "dns+tcp://HOST:PORT" uses all addresses of HOST, and resolves the name
             again whenever the client needs another member. A string such as "etcd://10.0.0.5:2379,10.0.0.6:2379"
-            connects to an etcd cluster.
+            connects to an etcd cluster, and "postgresql://USER:PASSWORD@HOST/DATABASE" stores the group in PostgreSQL.
         group: the group's name.
         name: the name that identifies this client to other processes: 1 to 54 printable ASCII characters, without
             spaces or "~". Several clients may share a name. Defaults to the host name and the process id.
@@ -88,18 +88,19 @@ class Client(Coordinator):
         """
         name = plain(name)
         super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
-        if isinstance(addresses, str) and addresses.startswith(("etcd://", "etcds://")):
+        store, url = store_of(addresses) or (None, "")
+        if store == "etcd":
             with loading("etcd"):
                 from coord._backends.etcd.backend import EtcdBackend, EtcdConfigMap
             self._backend = EtcdBackend(
-                self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+                self, url, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
             )
             self.config = EtcdConfigMap(self._caller)
-        elif isinstance(addresses, str) and is_postgres_url(addresses):
+        elif store == "PostgreSQL":
             with loading("PostgreSQL"):
                 from coord._backends.postgres.backend import PostgresBackend
             self._backend = PostgresBackend(
-                self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+                self, url, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
             )
         else:
             self._backend = ClientBackend(
@@ -115,7 +116,7 @@ class Client(Coordinator):
 
     @property
     def home(self) -> str | None:
-        """The name of the member that this client is attached to, or None. On etcd, the server's host and port."""
+        """The name of the attached member, or None. On etcd or PostgreSQL, the server's host and port."""
         return backend_of(self).home
 
     def __repr__(self) -> str:

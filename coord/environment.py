@@ -10,8 +10,10 @@ from typing import Any, Literal, cast
 
 import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
+from coord._backends.postgres.address import parse
 from coord._backends.settings import Settings, merge, read
 from coord._backends.shared import SharedBackend
+from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import CallerVar, HasCaller, caller_of
@@ -66,18 +68,19 @@ def from_env(
     """Return a handle on the deployment that the `COORD_*` environment variables describe. Starts nothing.
 
     Each argument is a default, which the variable of the same name overrides: COORD_DATA_DIR for `data_dir`, and so on.
-    With endpoints, the handle is a client of a coord group or of etcd, as from `coord.connect`. Otherwise the processes
-    of this host share a member, as with `coord.open`, which describes the other arguments.
+    With endpoints, the handle is a client of a coord group, etcd or PostgreSQL, as from `coord.connect`. Otherwise the
+    processes of this host share a member, as with `coord.open`, which describes the other arguments.
 
     The handle connects on first use in each process, including forked children, and can be restarted after `stop()`.
     A process runs schedules, leader hooks and shard functions only after `start()`, a `with` statement, `wait()` or a
     plugin from `coord.contrib`, or if COORD_SERVE=1 is set. A forked child does not inherit a `start()`.
 
     data_dir: the directory that the processes of this host share. A client ignores it.
-    endpoints: the addresses of members, "dns+tcp://HOST:PORT" or an etcd URL. COORD_ENDPOINTS also replaces the
-        defaults that describe a member, and COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces this default.
+    endpoints: the addresses of members, "dns+tcp://HOST:PORT", or the URL of etcd or PostgreSQL. COORD_ENDPOINTS also
+        replaces the defaults that describe a member, and COORD_DATA_DIR, COORD_PEERS or COORD_SEEDS replaces this
+        default. With etcd or PostgreSQL, the variables for members and keys are ignored, and a warning names them.
     name: the member's name. Each process, also of a client, is named `NAME-PID`.
-    keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd.
+    keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd or PostgreSQL.
     options: COORD_OPTIONS replaces only the fields that it names.
     metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
         to connect serves its own metrics there, and another process takes over when that one exits.
@@ -112,7 +115,7 @@ def from_env(
     caller, deployment = caller_of(here), _describe(settings, keys)
     caller.serving.explicit = True
     # Not now, because applications often configure logging after they have imported their coordinator.
-    caller.at_each_start(partial(_log_deployment, caller.serving, deployment))
+    caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
     _CHOSEN.set(caller, (settings, keys))
     return here
 
@@ -123,7 +126,8 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
     if "endpoints" in found:
         # The file and the defaults may describe a member. An image may also set COORD_DATA_DIR.
         conflicts = [name for name in _MEMBERSHIP if found.get(name) and sources[name] == variables.name_of(name)]
-        if conflicts:
+        # An external store leaves no doubt about the intent, so one variable is enough to move an application there.
+        if conflicts and not store_of(found["endpoints"]):
             names = " and ".join(sources[name] for name in conflicts)
             raise ConfigurationError(
                 f"COORD_ENDPOINTS cannot be combined with {names}. A process is either a client or a member. Unset "
@@ -152,21 +156,14 @@ def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
     if not (merged.get("endpoints") or merged.get("data_dir")):
         raise ConfigurationError(
             "No deployment is configured. Pass data_dir= or set COORD_DATA_DIR to run a member on this host, or set "
-            "COORD_ENDPOINTS to connect to a group or to etcd."
+            "COORD_ENDPOINTS to connect to a group, etcd or PostgreSQL."
         )
     return merge(merged, sources, options)
 
 
 def _choose_keys(settings: Settings, default: Keys | None) -> Keys | None:
     sources = settings.sources
-    if settings.is_etcd:
-        for name in ("secret", "key", "allowed"):
-            if sources.get(name) == variables.name_of(name):
-                raise ConfigurationError(
-                    f"{sources[name]} cannot be combined with the etcd address in "
-                    f"{sources.get('endpoints', 'endpoints=')}, because etcd does not use coord's keys. Unset "
-                    f"{sources[name]}. To encrypt the connection, use etcds://."
-                )
+    if settings.store:
         return None if "endpoints" in sources else default
     keys = settings.load_keys()
     if keys is not None and settings.secret and settings.secret.strip() != keys.secret.hex():
@@ -209,16 +206,32 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
     )
 
 
-def _log_deployment(serving: Serving, deployment: str, loop: Loop) -> None:
+def _log_deployment(serving: Serving, deployment: str, warning: str, loop: Loop) -> None:
     if not serving.always:  # `coord.testing.in_memory` has replaced the deployment
         _log.info("%s: %s", loop.name, deployment)
+        if warning:
+            _log.warning("%s: %s", loop.name, warning)
+
+
+def _describe_unused(settings: Settings) -> str:
+    """Return the warning about the variables that have no effect on an external store, or "" if none is set."""
+    names = [variables.name_of(name) for name in (*_MEMBERSHIP, "secret", "key", "allowed") if getattr(settings, name)]
+    if not settings.store or not (unused := [name for name in names if name in settings.sources.values()]):
+        return ""
+    tls = "etcds://" if settings.is_etcd else "sslmode=verify-full"
+    return (
+        f"ignoring {', '.join(unused)}, because {settings.store} uses neither members nor coord's keys. Unset these "
+        f"variables. To encrypt the connection, use {tls} in the address."
+    )
 
 
 def _describe(settings: Settings, keys: Keys | None) -> str:
     """Return the log line that names the deployment. It contains no secret."""
     if settings.is_etcd:
-        scheme, _, rest = str(settings.endpoints).partition("://")
+        scheme, _, rest = str(settings.addresses).partition("://")
         role = f"a client of etcd at {scheme}://{rest.partition('?')[0].rpartition('@')[2]}"
+    elif settings.is_postgres:
+        role = f"a client of PostgreSQL at {parse(str(settings.addresses)).shown}"
     elif settings.endpoints:
         role = f"a client of {_as_text(settings.endpoints)}"
     elif settings.voters:
@@ -228,7 +241,7 @@ def _describe(settings: Settings, keys: Keys | None) -> str:
     else:
         role = "part of a single-machine group"
     data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
-    security = "" if settings.is_etcd else ", with keys" if keys else ", without keys"
+    security = "" if settings.store else ", with keys" if keys else ", without keys"
     sources = ", ".join(sorted(set(settings.sources.values()))) or "the defaults in the code"
     return f"this process is {role} (group {settings.group!r}{data}{security}). Settings from {sources}."
 

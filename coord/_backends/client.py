@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import socket
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 from coord._backends.dns_seeds import DnsResolver, parse_dns
 from coord._backends.member_config import check_group
 from coord._backends.metric_readers import ClientReader, WorkerReader
+from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
@@ -47,6 +49,8 @@ _FORGOTTEN_SECONDS = 5.0
 _HOST_LENGTH_MAX = 40
 #: Timeout of the stop after a start that failed, in seconds.
 GIVE_UP_SECONDS = 5.0
+#: Matches an address that may contain a password. The path of a socket may contain an @.
+_LOGIN = re.compile(r"^(?!ipc://).*@|://.+://.*@|password\s*=", re.I | re.S)
 
 
 class ClientBackend:
@@ -330,6 +334,8 @@ def check_name(name: str | None) -> str:
 
 
 def check_addresses(addresses: object) -> tuple[str, ...]:
+    """Return the addresses of members as a tuple. Raises ConfigurationError, which never quotes a password."""
+    _reject_logins(addresses)
     if isinstance(addresses, str):
         addresses = (addresses,)
     elif isinstance(addresses, Mapping):
@@ -341,11 +347,26 @@ def check_addresses(addresses: object) -> tuple[str, ...]:
     if (dns := parse_dns(addresses, "addresses")) is not None:
         return (str(dns),)
     for number, address in enumerate(addresses):
-        if isinstance(address, str) and address.startswith(("etcd://", "etcds://")):
-            # Do not quote the address, because it may contain a password.
-            raise ConfigurationError(f"addresses[{number}]: list all etcd servers in one string, as in 'etcd://a,b,c'")
         parse_peer(address, f"addresses[{number}]")
     return tuple(addresses)
+
+
+def _reject_logins(addresses: object) -> None:
+    """Check all items before any is quoted, because splitting at commas may have spread a password over several."""
+    items = list(addresses.values()) if isinstance(addresses, Mapping) else addresses
+    # The URL objects of SQLAlchemy and urllib are named tuples.
+    is_list = isinstance(items, list | tuple) and not hasattr(items, "_fields")
+    for item in cast(Sequence[object], items) if is_list else [items]:
+        if found := store_of(item):
+            raise ConfigurationError(
+                f"addresses: the URL of {found[0]} must be the only address. List all {found[0]} servers in one "
+                f"string, as in '{found[0].lower()}://a,b,c'."
+            )
+        if _LOGIN.search(item if isinstance(item, str) else repr(item)):
+            raise ConfigurationError(
+                "addresses: only etcd and PostgreSQL accept a login. Pass one string, such as "
+                "postgresql://USER:PASSWORD@HOST/DATABASE or etcd://USER:PASSWORD@HOST:PORT (etcds:// for TLS)."
+            )
 
 
 def _check_cache(cache: object) -> tuple[str, ...]:

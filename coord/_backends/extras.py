@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import module_from_spec
-from typing import Literal
 
 import coord._version as version
+from coord._backends.stores import Store
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
@@ -19,7 +19,7 @@ _checked: set[str] = set()
 
 
 @contextmanager
-def loading(backend: Literal["etcd", "PostgreSQL"]) -> Iterator[None]:
+def loading(backend: Store) -> Iterator[None]:
     """Check that a backend can be imported. Put the import inside this context manager.
 
     Raises ConfigurationError if the backend's extra is not installed. Raises ImportError if the installed release of

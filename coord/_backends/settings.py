@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Literal
 
 import coord.peer_list as peer_list
-from coord._backends.stores import is_postgres_url
+from coord._backends.stores import Store, store_of
 from coord._consensus.security.keys import Keys, with_allowed
 from coord._platform import variables
 from coord._platform.paths import expand_path
@@ -24,14 +24,14 @@ from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import DnsName
 
-_ETCD = "etcd://", "etcds://"
 _IN_FILE = sorted((*TEXTS, *SWITCHES, *COUNTS, "peers", "options"))
 _SETTABLE = {*_IN_FILE, "secret"}
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
 _OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
 #: The login of a URL, from the colon before the password. An abstract socket, ipc://@NAME, has none.
-_LOGIN = re.compile(r"(?<!ipc)(://[^:/@\s]*:)\S*@")
+_LOGIN = re.compile(r"(?<!ipc)(://[^:/@\s]*:)(?!PASSWORD@)\S*@")
+_PASSWORD_OPTION = re.compile(r"(password=)\S+", re.I)
 _KEY = re.compile(r"[0-9a-fA-F]{64}")
 
 
@@ -64,24 +64,25 @@ class Settings:
     sources: Mapping[str, str] = field(default_factory=dict, compare=False)
 
     @property
+    def store(self) -> Store | None:
+        """The kind of external store that `endpoints` selects, if any."""
+        found = store_of(self.endpoints)
+        return None if found is None else found[0]
+
+    @property
     def is_etcd(self) -> bool:
-        return isinstance(self.endpoints, str) and self.endpoints.startswith(_ETCD)
+        return self.store == "etcd"
 
     @property
     def is_postgres(self) -> bool:
-        return is_postgres_url(self.endpoints)
+        return self.store == "PostgreSQL"
 
     @property
     def addresses(self) -> Sequence[str] | str:
-        """The `addresses` argument of `coord.Client`. Raises ConfigurationError for a misplaced login."""
-        if not isinstance(self.endpoints, str) or self.is_etcd or self.is_postgres:
-            return self.endpoints or ()
-        # The usual errors would quote the password, or a part of it if it contains a comma.
-        if any("@" in item and not item.startswith("ipc://") for item in split_list(self.endpoints)):
-            raise ConfigurationError(
-                "addresses: only etcd accepts a login. Use etcd://USER:PASSWORD@HOST:PORT, or etcds:// for TLS."
-            )
-        return split_list(self.endpoints)
+        """The `addresses` argument of `coord.Client`."""
+        if found := store_of(self.endpoints):
+            return found[1]
+        return split_list(self.endpoints) if isinstance(self.endpoints, str) else self.endpoints or ()
 
     def require_own_key(self) -> None:
         """Raise ConfigurationError if there is a list of allowed keys, but no key for this process."""
@@ -147,7 +148,7 @@ class Settings:
 
 #: How the errors of the backends refer to a setting, if not as an argument of that name.
 _MENTIONS = {
-    "endpoints": r"^addresses|etcd address",
+    "endpoints": r"^addresses|(?:etcd|PostgreSQL) address",
     "options": rf"\b(?:{'|'.join(_OPTION_DEFAULTS)})\b",
     "name": r"\bname=|does not name this member|this process's key for",
     **dict.fromkeys(("key", "secret", "allowed"), r"^keys:"),
@@ -155,7 +156,7 @@ _MENTIONS = {
 
 
 def _without_passwords(text: str) -> str:
-    return _LOGIN.sub(r"\1***@", text)
+    return _PASSWORD_OPTION.sub(r"\1***", _LOGIN.sub(r"\1***@", text))
 
 
 def read(

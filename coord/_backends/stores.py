@@ -13,3 +13,13 @@ POSTGRES_SCHEME = re.compile(r"(?:postgres|postgresql|postgis|pgsql|timescale|ti
 
 def is_postgres_url(text: object) -> bool:
     return isinstance(text, str) and POSTGRES_SCHEME.match(text.lstrip()) is not None
+
+
+def store_of(addresses: object) -> tuple[Store, str] | None:
+    """Return the kind of store and its URL, if `addresses` is such a URL or a list with only that item."""
+    url = addresses[0] if isinstance(addresses, list | tuple) and len(addresses) == 1 else addresses
+    if not isinstance(url, str):
+        return None
+    if (url := url.strip()).startswith(("etcd://", "etcds://")):
+        return "etcd", url
+    return ("PostgreSQL", url) if is_postgres_url(url) else None

@@ -89,7 +89,7 @@ def connect(
 ) -> Coordinator:
     """Create a client of a group, like `coord.Client`. Start it with `async with`.
 
-    `addresses` is required. `timeout` limits the startup, in seconds.
+    `addresses` is required, and may be the URL of etcd or PostgreSQL. `timeout` limits the startup, in seconds.
     """
     client = Client(
         addresses,

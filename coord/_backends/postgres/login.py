@@ -2,24 +2,38 @@
 
 from __future__ import annotations
 
+import re
 import secrets
-import time
-from contextlib import ExitStack
+import shlex
+from contextlib import ExitStack, closing
 from typing import Any, NamedTuple
 
 import psycopg
-from psycopg import pq
-from psycopg.conninfo import make_conninfo
 
 from coord._backends.postgres import schema
 from coord._backends.postgres.address import Address
+from coord._backends.postgres.dialing import Dialed, each_address, each_server
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
-from coord.transports.poller import wait_readable
 
-#: Seconds to wait for the test notification.
-_NOTIFY_SECONDS = 0.25
-#: libpq reports no error code for a failed login, so these phrases identify the refusals that are temporary.
-_BUSY = "too many", "connection slots", "no more connections", "max client", "timeout expired"
+#: Seconds to wait for the test notification, and for each response to the connection that sends it.
+_NOTIFY_SECONDS, _PROBE_SECONDS = 0.25, 2.0
+#: Replaces connect_timeout=0, because a process that waits forever would never try another server.
+_LONGEST_SECONDS = 130
+#: libpq reports no error code for a failed login, so these phrases of libpq, PostgreSQL and poolers identify the
+#: failures that a retry does not fix. Any other failure is retried, including those in another language.
+_REFUSALS = {
+    "Check the user, password and database in the address": re.compile(
+        r"authentication failed|no password supplied|wrong password|(role|database) .* does not exist|pg_hba\.conf"
+        r"|permission denied for database|not permitted to log in|no such (user|database)|user not found",
+        re.I,
+    ),
+    "Check sslmode, the certificates and the other options in the address": re.compile(
+        r"certificate|private key|does not support SSL|SSL required|connection is insecure|channel binding"
+        r"|authentication method requirement|invalid (\S+ value|value for|command-line)|could not match \d"
+        r"|unsupported startup parameter|unrecognized configuration parameter|definition of service|service file",
+        re.I,
+    ),
+}
 
 _SERVER = """SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on',
     pg_last_wal_replay_lsn() IS NOT NULL, current_setting('server_version_num')::int / 10000,
@@ -43,22 +57,33 @@ def log_in(address: Address, may_install: bool) -> Login:
     Raises Unavailable if a retry may succeed, IdentityError for a newer schema, and otherwise ConfigurationError.
     """
     with ExitStack() as on_error:
-        connection = _connect(address)
-        on_error.callback(connection.close)
+        dialed = _connect(address)
+        on_error.callback(dialed.close)
+        role = dialed.connection.pgconn.user.decode(errors="replace")
         try:
-            has_recovered = _check(connection, address, may_install)
-            login = Login(connection, _receives_notifications(connection, address), has_recovered)
-        except psycopg.errors.InsufficientPrivilege as error:
-            raise _lacks_privilege(address, connection, describe(address, error)) from None
-        except psycopg.OperationalError as error:
-            raise Unavailable(describe(address, error)) from None
+            has_recovered = _check(dialed, address, may_install)
+            login = Login(dialed.connection, _receives_notifications(dialed), has_recovered)
         except psycopg.Error as error:
-            raise ConfigurationError(
-                f"Cannot use the schema coord in {address.shown}: {describe(address, error)}. Nothing was changed. "
-                "Check that the server is PostgreSQL, and that nothing else uses a schema of that name."
-            ) from None
-        on_error.pop_all()
-    return login
+            failure = _failure(address, role, error)
+        else:
+            on_error.pop_all()
+            return login
+    raise failure
+
+
+def _failure(address: Address, role: str, error: psycopg.Error) -> CoordError:
+    problem = describe(address, error)
+    if isinstance(error, psycopg.errors.InsufficientPrivilege):
+        return ConfigurationError(
+            f"The role {role!r} cannot create or use the schema coord in {address.shown}: {problem}. Nothing was "
+            f"changed. Have an administrator run the SQL that `coord schema --role {shlex.quote(role)}` prints."
+        )
+    if isinstance(error, psycopg.OperationalError) or error.sqlstate is None:  # a lost connection has no code
+        return Unavailable(problem)
+    return ConfigurationError(
+        f"Cannot use the schema coord in {address.shown}: {problem}. Nothing was changed. Check that the server is "
+        "PostgreSQL, and that nothing else uses a schema of that name."
+    )
 
 
 def describe(address: Address, error: psycopg.Error) -> str:
@@ -66,82 +91,77 @@ def describe(address: Address, error: psycopg.Error) -> str:
     return " ".join(address.redact(error.diag.message_primary or str(error)).split()).rstrip(".")
 
 
-def _open(address: Address) -> psycopg.Connection[Any]:
-    # A transaction pooler may not support prepared statements.
-    return psycopg.connect(make_conninfo("", **address.parameters), autocommit=True, prepare_threshold=None)
-
-
-def _connect(address: Address) -> psycopg.Connection[Any]:
-    is_up = False
-    while True:
+def _connect(address: Address) -> Dialed:
+    """Return a connection to the first server that accepts one."""
+    timeout = address.parameters["connect_timeout"]
+    if not re.fullmatch(r"[0-9]{1,6}", timeout):
+        raise ConfigurationError(f"connect_timeout in the address of {address.shown} must be a number of seconds.")
+    servers, errors = list(each_server(address.parameters)), list[psycopg.Error]()
+    for server in servers:
         try:
-            return _open(address)
-        except psycopg.OperationalError as error:
-            problem = describe(address, error)
+            attempts = each_address(server)
         except psycopg.Error as error:
-            raise ConfigurationError(f"The address {address.shown} is invalid: {describe(address, error)}") from None
-        if any(phrase in problem.lower() for phrase in _BUSY):
-            raise Unavailable(problem)
-        # A login counts as refused only between two successful pings, since the server may be starting or stopping.
-        was_up, is_up = is_up, pq.PGconn.ping(make_conninfo("", **address.parameters).encode()) == pq.Ping.OK
-        if not is_up:
-            raise Unavailable(problem)
-        if was_up:
-            raise ConfigurationError(
-                f"PostgreSQL refused the login to {address.shown}: {problem}. Check the user, password and database in "
-                "the address, and that it leads to the primary."
-            )
+            errors.append(error)
+            continue
+        for attempt in attempts:
+            try:
+                return Dialed(attempt, int(timeout) or _LONGEST_SECONDS)
+            except psycopg.Error as error:
+                errors.append(error)
+    problem = "; ".join(dict.fromkeys(describe(address, error) for error in errors))
+    if not all(isinstance(error, psycopg.OperationalError) for error in errors):
+        raise ConfigurationError(f"libpq rejected the address of {address.shown}: {problem}. Correct that option.")
+    reasons = "\n".join(map(str, errors))
+    for remedy, phrases in _REFUSALS.items():
+        if phrases.search(reasons):
+            raise ConfigurationError(f"Cannot log in to {address.shown}: {problem}. {remedy}.")
+    # Among several servers, a standby may be about to be promoted.
+    if len(errors) == 1 and re.search("session is read-only|in hot standby mode", reasons):
+        raise _read_only(address)
+    raise Unavailable(problem)
 
 
-def _check(connection: psycopg.Connection[Any], address: Address, may_install: bool) -> bool:
+def _read_only(address: Address) -> CoordError:
+    return ConfigurationError(f"{address.shown} is a standby or is read-only. Use the address of the primary.")
+
+
+def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
     """Check the server and the schema. Return `Login.has_recovered`."""
-    is_read_only, has_recovered, release, is_installed = _row(connection, _SERVER)
+    is_read_only, has_recovered, release, is_installed = _numbers(dialed, _SERVER)
     if is_read_only:
-        raise ConfigurationError(f"{address.shown} is a standby or is read-only. Use the address of the primary.")
+        raise _read_only(address)
     if release < schema.OLDEST_SERVER:
         raise ConfigurationError(f"{address.shown} runs PostgreSQL {release}. Use {schema.OLDEST_SERVER} or later.")
     if not is_installed and not may_install:
         raise Unavailable("the schema coord is missing. Restore it, or restart the application to start an empty group")
     if not is_installed:
-        connection.execute(schema.install().encode())
-    if (version := _row(connection, "SELECT coord.version()")[0]) > schema.VERSION:
+        dialed.run(schema.install())
+    if (version := _numbers(dialed, "SELECT coord.version()")[0]) > schema.VERSION:
         raise IdentityError(
             f"The schema coord in {address.shown} has version {version}, but this release of coord supports only "
             f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
         )
-    if not _row(connection, _PRIVILEGES)[0]:
-        raise _lacks_privilege(address, connection, "it needs SELECT, INSERT and DELETE on the tables")
+    if not _numbers(dialed, _PRIVILEGES)[0]:
+        raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
     return bool(has_recovered)
 
 
-def _row(connection: psycopg.Connection[Any], query: str) -> Any:
-    return connection.execute(query.encode()).fetchone()
+def _numbers(dialed: Dialed, query: str) -> list[int]:
+    """Return a row of integers and booleans."""
+    return [int(value == b"t" if value in (b"t", b"f") else value or 0) for value in dialed.run(query)]
 
 
-def _lacks_privilege(address: Address, connection: psycopg.Connection[Any], why: str) -> CoordError:
-    role = connection.info.user
-    return ConfigurationError(
-        f"The role {role!r} cannot create or use the schema coord in {address.shown}: {why}. Nothing was changed. "
-        f"Have an administrator run the SQL that `coord schema --role {role}` prints."
-    )
-
-
-def _receives_notifications(connection: psycopg.Connection[Any], address: Address) -> bool:
-    """Return whether a notification from another connection arrives while `connection` is idle.
+def _receives_notifications(dialed: Dialed) -> bool:
+    """Return whether a notification from another connection arrives while `dialed` is idle.
 
     Its own notification would arrive even through a transaction pooler. The channel is used only once, because a pooler
     keeps the subscription on a server connection that other clients share.
     """
-    channel, raw = f"coord_probe_{secrets.token_hex(8)}", connection.pgconn
-    connection.execute(f"LISTEN {channel}".encode())
+    channel = f"coord_probe_{secrets.token_hex(8)}"
+    dialed.run(f"LISTEN {channel}")
     try:
-        with _open(address) as other:
-            other.execute(f"NOTIFY {channel}".encode())
-    except psycopg.OperationalError:
-        return False  # polling works too, for example at the server's connection limit
-    deadline = time.monotonic() + _NOTIFY_SECONDS
-    while wait_readable([raw.socket], deadline - time.monotonic()):
-        raw.consume_input()
-        if raw.notifies():
-            return True
-    return False
+        with closing(Dialed(dialed.parameters, _PROBE_SECONDS)) as other:
+            other.run(f"NOTIFY {channel}")
+    except psycopg.Error:
+        return dialed.is_notified_within(0)  # polling works too, for example at the server's connection limit
+    return dialed.is_notified_within(_NOTIFY_SECONDS)

@@ -54,6 +54,14 @@ class _Inheritable(Protocol):
         """Return whether the registration currently has such state."""
 
 
+@runtime_checkable
+class _Diagnosing(Protocol):
+    """An engine that knows why it cannot answer requests."""
+
+    @property
+    def problem(self) -> str: ...
+
+
 class Starter(Protocol):
     """Starts a restartable coordinator. See `coord._features.calls.lifecycle`."""
 
@@ -263,9 +271,12 @@ class Caller:
         return left
 
     def still_starting(self) -> Unavailable:
+        engine: object = loop.engine if (loop := self.loop) is not None and loop.running else None
+        problem = engine.problem if isinstance(engine, _Diagnosing) else ""
+        why = f": {problem}" if problem else ". Its member may be paused, or may be loading its data"
         return Unavailable(
-            f"The call timed out and had no effect, because {self.name!r} is still starting. Its member may be paused, "
-            "or may be loading its data. The start continues in the background. Retry, or call start() first."
+            f"The call timed out and had no effect, because {self.name!r} is still starting{why}. The start continues "
+            "in the background. Retry, or call start() first."
         )
 
     def start_if_waiting(self) -> None:

@@ -22,6 +22,7 @@ from support.checkout import ROOT
 
 SECRET, OTHER = "17" * 32, "29" * 32
 MEMBER, DNS, ETCD = "tcp://127.0.0.1:7400", "dns+tcp://app.invalid:7400", "etcd://app:hunter2@127.0.0.1:2379"
+POSTGRES = "postgres://app:hunter2@127.0.0.1:5432/one"
 PEERS = f"a={MEMBER},b=tcp://127.0.0.1:7401,c=tcp://127.0.0.1:7402"
 ELASTIC = {"data_dir": "d", "seeds": DNS, "voters": 3, "expect": 2, "keys": coord.Keys(SECRET)}
 FIXED = {"data_dir": "d", "name": "a", "bind": MEMBER, "peers": PEERS, "expect": 2}
@@ -88,10 +89,13 @@ def test_variables_override_the_defaults(from_env, given, expected):
     assert chosen(from_env(**expected)) == expected
 
 
-def test_etcd_ignores_the_default_keys(from_env):
-    assert chosen(from_env(**ELASTIC, ENDPOINTS=ETCD)) == {"ENDPOINTS": ETCD}
+@pytest.mark.parametrize("url", [ETCD, POSTGRES])
+def test_an_external_store_replaces_the_members_and_their_keys(from_env, url):
+    assert chosen(from_env(**ELASTIC, ENDPOINTS=url)) == {"ENDPOINTS": url}
+    assert chosen(from_env(ENDPOINTS=f"{url}\n", SEEDS=DNS, VOTERS=3, SECRET=SECRET)) == {"ENDPOINTS": url}
+    assert chosen(from_env(endpoints=[url])) == {"ENDPOINTS": url}
     with pytest.raises(coord.ConfigurationError, match="COORD_ENDPOINTS") as caught:
-        from_env(ENDPOINTS=f"{ETCD}/path")
+        from_env(ENDPOINTS=f"{url}/path")
     assert "hunter2" not in str(caught.value)
 
 
@@ -107,7 +111,12 @@ def test_etcd_ignores_the_default_keys(from_env):
         ({"ENDPOINTS": "dns+tcp://app.invalid"}, "ENDPOINTS"),
         ({"ENDPOINTS": "https://app:hunter2,hunter2@127.0.0.1:2379"}, "ENDPOINTS"),
         ({"ENDPOINTS": f"{MEMBER},{ETCD}"}, "ENDPOINTS"),
-        ({"ENDPOINTS": ETCD, "SECRET": SECRET}, "ENDPOINTS SECRET"),
+        ({"ENDPOINTS": f"{MEMBER},{POSTGRES}"}, "ENDPOINTS"),
+        ({"ENDPOINTS": f"{POSTGRES},{MEMBER}"}, "ENDPOINTS"),
+        ({"ENDPOINTS": f"{POSTGRES}?sslmod=require"}, "ENDPOINTS"),
+        ({"ENDPOINTS": "host=db password=hunter2,hunter2"}, "ENDPOINTS"),
+        ({"SEEDS": "postgres://db/one?password=hunter2", "NAME": "a", "BIND": MEMBER}, "SEEDS"),
+        ({"PEERS": POSTGRES}, "PEERS"),
         ({"ENDPOINTS": MEMBER, "NAME": "a b"}, "NAME"),
         ({"ENDPOINTS": MEMBER, "METRICS": "many"}, "METRICS"),
         ({"SEEDS": ETCD, "NAME": "a", "BIND": MEMBER}, "SEEDS"),

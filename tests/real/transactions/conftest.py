@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import secrets
+import signal
 from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
 
 import coord
+from support.waiting import MAX_WAIT
 from transactions import databases
 from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from transactions.standby import Standby
@@ -22,8 +24,9 @@ def postgres_template():
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
     with databases.Postgres() as server:
-        server.ask("CHECKPOINT")  # or each copy would replay the creation of the databases
-        server.stop()
+        # A clean shutdown, because a new group delays its first grant on a server that has recovered from a crash.
+        server._process.send_signal(signal.SIGINT)
+        server._process.wait(MAX_WAIT)
         yield server
 
 

@@ -23,8 +23,9 @@ class Body(NamedTuple):
     ttl: int
     #: The Unix time on the writer's machine.
     clock: int
-    #: The earliest and latest timestamps that agree with the writer's monotonic clock, or None if it cannot tell.
-    expected: tuple[int, int] | None = None
+    #: The earliest and latest timestamps and the latest cluster time that agree with the writer's monotonic clock, or
+    #: None if it cannot tell.
+    expected: tuple[int, int, int] | None = None
     #: For each session that seems dead: its ID, the position of its last renewal, and how long it has been silent.
     silent: Sequence[tuple[int, int, int]] = ()
     commands: Sequence[bytes] = ()

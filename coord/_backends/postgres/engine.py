@@ -49,8 +49,9 @@ _log = Log("coord.net")
 _RETRY_SECONDS = 0.25, 0.75
 #: A request is abandoned after this many seconds without progress, or after a third of `session_ttl` if that is more.
 _STALL_SECONDS = 3.0
-#: Seconds by which a row may reach the server later than the previous one did, without counting as a clock step.
-_CLOCK_SLACK = 0.1
+#: Seconds of a request's delay that count as cluster time, and by how much it may exceed the previous request's. Longer
+#: delays cannot be told from a step of the server's clock, so they slow the cluster time down.
+_DELAY_MAX, _DELAY_JITTER = 0.1, 0.01
 #: Without notifications, the polling interval grows from the first value to the second after each command.
 _POLL_SECONDS = 0.002, 0.55
 #: Each live session adds this many seconds to the random delay of a tick, so that few processes append the same tick.
@@ -310,15 +311,23 @@ class PostgresEngine(EngineBase):
         return request
 
     def _row(self, entries: list[bytes]) -> bytes:
-        expected, ttl = None, self.options.session_ttl
-        if self._stamp is not None and (elapsed := self.now - self._stamp[1]) < ttl:
-            expected = self._stamp[0], self._stamp[0] + int((elapsed + _CLOCK_SLACK) * NANOSECONDS)
+        expected, ttl = self._expected_times(), self.options.session_ttl
         payloads = self._hash_reports + [entry[ENTRY_OVERHEAD_BYTES:] for entry in entries]
         silent, self._silent, self._hash_reports = self._silent, [], []
         versions, clock = (self.state.common_protocol(), NEWEST), int(self._wall_clock() * NANOSECONDS)
         return Body(
             *versions, self.numbering.session, int(ttl * NANOSECONDS), clock, expected, silent, payloads
         ).encode()
+
+    def _expected_times(self) -> tuple[int, int, int] | None:
+        """Return `Body.expected` for a row that is sent now, from this process's last row if that is recent."""
+        if self._stamp is None or self.now - self._stamp[1] >= self.options.session_ttl:
+            return None
+        (wall, sent_at), (time, applied_at) = self._stamp, self._time
+        # The new row's delay is unknown. The previous round trip estimates it, unless that one was unusually slow.
+        elapsed = self.now - applied_at + min(applied_at - sent_at, _DELAY_MAX) + _DELAY_JITTER
+        latest = wall + int((self.now - sent_at + _DELAY_MAX) * NANOSECONDS)
+        return wall, latest, time + int(elapsed * NANOSECONDS)
 
     # -- the connection
 

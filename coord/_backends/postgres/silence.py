@@ -24,6 +24,8 @@ class SilenceTimer:
         self.due = now
 
     def renewed(self, state: LogState, session: int, now: float) -> None:
+        if session not in self._seen:
+            self.due = now  # a new process's first row can make other sessions overdue
         self._seen[session] = state.renewals[session], now
         self.due = min(self.due, now + state.silence_needed(session) / NANOSECONDS)
 

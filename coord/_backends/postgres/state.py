@@ -105,6 +105,12 @@ class LogState:
 
         Raises IdentityError if the row needs a newer release, and StorageError if it is damaged.
         """
+        try:
+            return self._apply(row)
+        except (ValueError, TypeError, LookupError) as error:
+            raise damaged(f"row {row.id.position} of coord.log is invalid") from error
+
+    def _apply(self, row: Row) -> tuple[int, list[Outcome]]:
         machine, position = self.machine, row.id.position
         if position != self.last.position + 1:
             raise damaged(f"coord.log lacks row {self.last.position + 1}")
@@ -134,7 +140,7 @@ class LogState:
         machine, elapsed = self.machine, wall - self.last.wall
         if body.expected is not None:
             if body.expected[0] <= self.last.wall and wall <= body.expected[1]:
-                machine.clock.advance(machine.time + elapsed)
+                machine.clock.advance(min(machine.time + elapsed, body.expected[2]))
         elif (gap := min(elapsed, body.clock - self._clock)) > 0:
             # No monotonic clock has measured this gap. Two wall clocks are enough to expire keys, but not leases.
             locks = machine.locks

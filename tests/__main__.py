@@ -65,7 +65,7 @@ def main() -> int:
 
 
 def _listed() -> str:
-    return "\n".join(f"  {name:14}{what}" for name, what in COMMANDS.items())
+    return "\n".join(f"  {name:21}{what}" for name, what in COMMANDS.items())
 
 
 if __name__ == "__main__":

@@ -1,0 +1,214 @@
+"""A database in memory with the semantics of `coord._backends.postgres.schema`, and a connection to it."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from coord._backends.postgres.link import Fetch, Fetched, Page, Part, Read, Row, RowId, Save
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord.testing.timeline import Timeline
+
+#: The Unix time at virtual time 0, which is the start of a minute.
+UNIX_START = 1_800_000_000
+
+
+@dataclass(frozen=True)
+class Tables:
+    log: tuple[Row, ...] = ()
+    snapshot: tuple[Part, ...] = ()
+    #: For the checkers: every row that led to these tables, including those that were compacted.
+    lineage: tuple[RowId, ...] = ()
+
+
+class Database:
+    def __init__(self, timeline: Timeline, page_rows: int) -> None:
+        self.timeline, self.page_rows = timeline, page_rows
+        self.tables = Tables()
+        #: The tables after each commit, with its time.
+        self._commits = [(0.0, self.tables)]
+        self.links: list[MemoryLink] = []
+        self.is_up, self.has_recovered, self.is_intact, self.is_restoring = True, False, False, False
+        self.clock_offset, self.clock_rate = 0.0, 1.0
+        #: The probability that storing a part of a snapshot fails.
+        self.save_failures = 0.0
+
+    def contains(self, row: RowId) -> bool:
+        """Return whether `row` is in the log, or has been compacted."""
+        return self.tables.lineage[row.position - 1 : row.position] == (row,)
+
+    # -- the functions of the schema
+
+    def append(self, after: RowId, body: bytes, begins_epoch: bool = False) -> int:
+        log = self.tables.log
+        head = log[-1].id if log else RowId()
+        if not log:
+            is_allowed = begins_epoch and not after.position
+        elif head.position == after.position:
+            is_allowed = head == after and (self.is_intact or begins_epoch)
+        else:
+            is_allowed = self.is_intact and self._id_at(after.position) == after
+        if not is_allowed:
+            return 0
+        seconds = self.clock_offset + self.timeline.now * self.clock_rate
+        row = RowId(head.position + 1, UNIX_START * NANOSECONDS + int(seconds * 1e6) * 1000)
+        self.is_intact = True
+        self._commit(log=(*log, Row(row, body)), lineage=(*self.tables.lineage, row))
+        return row.position
+
+    def read(self, after: RowId, appended: int) -> Page:
+        log = self.tables.log
+        head, is_intact = log[-1].id if log else RowId(), bool(log) and self.is_intact
+        if after.position >= head.position:
+            return Page(appended, head.position, is_intact, after == head, [])
+        found = self._id_at(max(after.position, 1))
+        is_known = None if found is None else not after.position or found == after
+        rows = log[after.position + 1 - log[0].id.position :][: self.page_rows] if is_known else ()
+        return Page(appended, head.position, is_intact, is_known, rows)
+
+    def save(self, step: Save) -> None:
+        part, log, snapshot = step.part, self.tables.log, self.tables.snapshot
+        stored = [other.number for other in snapshot if other.row.position == part.row.position]
+        if self._id_at(part.row.position) != part.row or (not part.number and step.parts > len(stored)):
+            return
+        if part.number not in stored:
+            snapshot = (*snapshot, part)
+        if not part.number:
+            snapshot = tuple(other for other in snapshot if other.row.position >= part.row.position)
+            log = tuple(row for row in log if row.id.position >= step.keep_from)
+        self._commit(log=log, snapshot=snapshot)
+
+    def fetch(self, request: Fetch) -> Fetched:
+        parts = [part for part in self.tables.snapshot if part.number == request.number]
+        if request.number:
+            parts = [part for part in parts if part.row.position == request.position]
+        return Fetched(max(parts, default=None))
+
+    def _id_at(self, position: int) -> RowId | None:
+        log = self.tables.log
+        return log[position - log[0].id.position].id if log and 0 <= position - log[0].id.position < len(log) else None
+
+    def _commit(self, **tables: tuple) -> None:
+        self.tables = replace(self.tables, **tables)
+        self._commits.append((self.timeline.now, self.tables))
+
+    # -- faults
+
+    def fail_over(self, lost: float = 0.0, down: float = 0.0, *, hidden: bool = False) -> None:
+        """Restart without the commits of the last `lost` seconds. A pooler keeps connections open if `hidden`."""
+        self.tables, self.is_intact, self.has_recovered = self._rewind(lost), False, True
+        if not hidden:
+            self.is_up = False
+            self.timeline.after(down, setattr, self, "is_up", True)
+            for link in list(self.links):
+                link.drop("the server closed the connection")
+
+    def restore(self, age: float, seconds: float, *, log_first: bool = True) -> None:
+        """Empty the tables, and fill them one after the other with a copy from `age` seconds ago."""
+        copy = self._rewind(age)
+        self.tables, self.is_intact, self.is_restoring = Tables(), False, True
+        self.timeline.after(seconds / 2, self._load, copy, "log" if log_first else "snapshot")
+        self.timeline.after(seconds, self._load, copy, "snapshot" if log_first else "log")
+        self.timeline.after(seconds, setattr, self, "is_restoring", False)
+
+    def _load(self, copy: Tables, table: str) -> None:
+        if table == "log":
+            self.tables, self.is_intact = replace(self.tables, log=copy.log, lineage=copy.lineage), False
+        else:
+            self.tables = replace(self.tables, snapshot=tuple(sorted({*self.tables.snapshot, *copy.snapshot})))
+
+    def _rewind(self, seconds: float) -> Tables:
+        # The group's first row is always kept, because running processes wait for an operator if the log is empty.
+        while len(self._commits) > 2 and self._commits[-1][0] > self.timeline.now - seconds:
+            self._commits.pop()
+        return self._commits[-1][1]
+
+
+class MemoryLink:
+    """Implements `Link`. The steps of a request are separate transactions, so other events can come between them."""
+
+    def __init__(self, database: Database, rng: random.Random, wake: Callable[[], None], listens: bool) -> None:
+        self._database, self._timeline, self._rng, self._wake = database, database.timeline, rng, wake
+        self.problem, self.refusal, self.listens = "this process has not connected yet", None, listens
+        self.notified = self.has_recovered = self.is_open = False
+        self.progress = self.requests = 0
+        #: The probability that a message is delayed by up to several seconds.
+        self.delays = 0.0
+        #: Messages in both directions are held back until this time.
+        self.blocked_until = 0.0
+        self._connection, self._is_busy = 0, False
+        self._channels: set[int] = set()
+        self._response: Page | Fetched | None = None
+
+    def dial(self, may_install: bool) -> Callable[[], None]:
+        return self._adopt
+
+    def _adopt(self) -> None:
+        if self._database.is_up and self._timeline.now >= self.blocked_until:
+            self.is_open, self.has_recovered = True, self._database.has_recovered
+            self._database.links.append(self)
+        else:
+            self.problem = "connection refused"
+
+    def send(self, request: Read | Fetch) -> None:
+        assert self.is_open, "a request was sent without a connection"
+        assert not self._is_busy, "two requests are in flight"
+        self._is_busy, self.notified = True, False
+        self.requests += 1
+        self._transmit(self._execute, self._connection, request)
+
+    def take(self) -> Page | Fetched | None:
+        response, self._response = self._response, None
+        self._is_busy &= response is None
+        return response
+
+    def drop(self, problem: str) -> None:
+        if self.is_open:
+            self._database.links.remove(self)
+        self.is_open, self.problem, self._is_busy, self._response, self._channels = False, problem, False, None, set()
+        self._connection += 1
+        self._wake()
+
+    def _transmit(self, action: Callable[..., None], *arguments: object) -> None:
+        rng = self._rng
+        delay = rng.expovariate(0.7) if rng.random() < self.delays else rng.uniform(0.0002, 0.004)
+        self._timeline.at(max(self._timeline.now, self.blocked_until) + delay, action, *arguments)
+
+    def _execute(self, connection: int, request: Read | Fetch) -> None:
+        database = self._database
+        if not database.is_up:
+            return
+        if isinstance(request, Fetch):
+            self._transmit(self._deliver, connection, database.fetch(request))
+            return
+        if request.listen and connection == self._connection:
+            self._channels = set(request.listen)
+        for link in database.links if request.notify else ():
+            if link is not self and not link._channels.isdisjoint(request.notify):
+                link._transmit(link._notify, link._connection)
+        appended = database.append(request.after, request.body, request.begins_epoch) if request.body else 0
+        self._transmit(self._finish, connection, request, appended)
+
+    def _finish(self, connection: int, request: Read, appended: int) -> None:
+        database = self._database
+        if not database.is_up:
+            return
+        if request.save and self._rng.random() < database.save_failures:
+            if connection == self._connection:
+                self.drop("the disk is full")
+            return
+        if request.save:
+            database.save(request.save)
+        self._transmit(self._deliver, connection, database.read(request.after, appended))
+
+    def _deliver(self, connection: int, response: Page | Fetched) -> None:
+        if connection == self._connection:
+            self._response = response
+            self.progress += 1
+            self._wake()
+
+    def _notify(self, connection: int) -> None:
+        if connection == self._connection:
+            self.notified = True
+            self._wake()

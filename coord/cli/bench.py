@@ -15,9 +15,10 @@ from dataclasses import asdict, dataclass
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._platform.clock import clock
 from coord.cli import load
-from coord.cli.control import add_node_arguments, add_timeout, client_of, client_settings, seconds
+from coord.cli.control import add_node_arguments, add_timeout, client_of, client_settings, seconds, uses_postgres
 from coord.cli.load import Histogram, Result
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
+from coord.cli.remote import start_client
 from coord.cli.subparsers import Subparsers
 from coord.client import Client, connect
 
@@ -83,7 +84,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.set_defaults(func=measure)
 
 
-def measure(args: argparse.Namespace) -> int:
+def _connect(args: argparse.Namespace) -> Client:
+    if uses_postgres(args):
+        return start_client(client_settings(args), args.timeout)
     with client_of(args) as node:
         status = node.call("status")
     addresses = [member["address"] for member in status["members"] if member["address"]]
@@ -91,8 +94,11 @@ def measure(args: argparse.Namespace) -> int:
         raise CommandError(
             f"Member {status['name']!r} has no listen address, so clients cannot reach it. Start it with --bind.", USAGE
         )
-    keys = client_settings(args).load_keys()
-    with connect(addresses, group=status["group"], keys=keys, timeout=args.timeout) as client:
+    return connect(addresses, group=status["group"], keys=client_settings(args).load_keys(), timeout=args.timeout)
+
+
+def measure(args: argparse.Namespace) -> int:
+    with _connect(args) as client:
         try:
             with _progress(args.call, args.seconds):
                 result = _load(args, client)

@@ -15,7 +15,7 @@ from coord.cli.parser import Parser
 _GROUPS = {
     "Everyday use": "job once lock run-if-leader session get put delete ls watch shards status",
     "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
-    "monitoring demo completion",
+    "schema monitoring demo completion",
     "Advanced": "txn register move",
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())
@@ -103,6 +103,8 @@ def _load(command: str) -> Callable[[Any], None]:
             from coord.cli.doctor import add_parser
         case "keygen":
             from coord.cli.keygen import add_parser
+        case "schema":
+            from coord.cli.schema import add_parser
         case "monitoring":
             from coord.cli.monitoring import add_parser
         case "completion":

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from coord._backends.control.client import ControlClient, control_address
 from coord._backends.control.errors import USAGE, CommandError
+from coord._backends.stores import is_postgres_url
 from coord._platform import variables
 from coord._platform.paths import expand_path
+from coord.errors import Unsupported
 from coord.transports.address import Address
 
 if TYPE_CHECKING:
@@ -22,6 +24,19 @@ REMOTE = {
     "key": ("FILE", "this client's secret key file, if the group uses keys; default: the key in COORD_SECRET"),
     "allowed": ("FILE", "file that lists the trusted public keys"),
 }
+#: The commands that cannot work on a group in PostgreSQL, with the reason and the alternative.
+_NOT_ON_POSTGRES = {
+    **dict.fromkeys(
+        ("members", "leader", "history", "transfer", "member", "hash"),
+        "the group has no members and no Raft leader. `coord status` lists its processes",
+    ),
+    "txn": "the group has no two-phase commits",
+    "register": "the group has no registers. Use `coord put --if-revision`",
+    "move": "the group cannot be closed. `coord snapshot save` exports its state",
+}
+#: Seconds to wait for the answer to a non-blocking lock request. On PostgreSQL, the command itself may have to time a
+#: dead holder's lease first.
+_TRY_SECONDS, _TRY_SECONDS_POSTGRES = 10.0, 30.0
 
 
 def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False) -> None:
@@ -43,7 +58,8 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False
         remote.add_argument(
             "--endpoints",
             metavar="LIST",
-            help="member addresses: tcp://HOST:PORT,... or dns+tcp://HOST:PORT (COORD_ENDPOINTS)",
+            help="member addresses as tcp://HOST:PORT,... or dns+tcp://HOST:PORT, or a postgresql:// URL "
+            "(COORD_ENDPOINTS)",
         )
         for name, (metavar, text) in REMOTE.items():
             # Use a prefixed `dest`, because some commands have arguments with the same names.
@@ -126,6 +142,22 @@ def endpoints_of(args: argparse.Namespace) -> str | None:
 
         return None if is_locked(expand_path(path)) else endpoints
     return endpoints
+
+
+def uses_postgres(args: argparse.Namespace) -> bool:
+    """Return whether a command with the flags of `add_node_arguments` has selected a group in PostgreSQL."""
+    return is_postgres_url(endpoints_of(argparse.Namespace(**{"endpoints": None, **vars(args)})))
+
+
+def refuse_on_postgres(command: str, args: argparse.Namespace) -> None:
+    """Raise Unsupported if `command` needs a feature that the selected group lacks. Does not connect."""
+    if command in _NOT_ON_POSTGRES and uses_postgres(args):
+        raise Unsupported(f"`coord {command}` is not supported on PostgreSQL, because {_NOT_ON_POSTGRES[command]}.")
+
+
+def try_seconds(args: argparse.Namespace) -> float:
+    """Return the timeout of a non-blocking lock request."""
+    return _TRY_SECONDS_POSTGRES if uses_postgres(args) else _TRY_SECONDS
 
 
 def select_seeds_on_spare(args: argparse.Namespace) -> None:

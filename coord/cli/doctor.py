@@ -20,9 +20,10 @@ from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
 from coord._platform.clock import clock
-from coord.cli import checks
+from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.control import seconds
+from coord.cli.database import add_database_arguments, database_of
 from coord.cli.dns_check import check_dns
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
@@ -50,10 +51,12 @@ def add_parser(subparsers: Subparsers) -> None:
         help="check a member's machine and settings",
         description="Check a member's machine and settings. Pass the same flags, environment or --config as for the "
         "member. If the member is running and accepts commands, --data-dir is enough. The command measures the disk, "
-        "clock, network and CPU for a few seconds, and changes nothing.",
+        "clock, network and CPU for a few seconds, and changes nothing. With a PostgreSQL URL, it checks the database "
+        "instead.",
         epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
     )
     add_arguments(parser)
+    add_database_arguments(parser, group=False)
     parser.add_argument(
         "--seconds", type=seconds, default=5.0, metavar="SECONDS", help="how long to measure the clock; default: 5"
     )
@@ -64,11 +67,14 @@ def add_parser(subparsers: Subparsers) -> None:
 def doctor(args: argparse.Namespace) -> int:
     # Errors from querying members are reported as findings, so do not log them as well.
     logging.getLogger("coord").addHandler(logging.NullHandler())
-    settings = settings_of(args, os.environ)
-    control = control_address(settings.control, settings.data_dir)
-    setup = _collect_setup(settings, control)
+    if (database := database_of(args)) is not None:
+        results = database_checks.findings(database)
+    else:
+        settings = settings_of(args, os.environ)
+        control = control_address(settings.control, settings.data_dir)
+        results = _findings(settings, _collect_setup(settings, control), control, args.seconds)
     findings = []
-    for finding in _findings(settings, setup, control, args.seconds):
+    for finding in results:
         findings.append(finding)
         if args.output == "table":
             _show(finding)

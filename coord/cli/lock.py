@@ -11,7 +11,7 @@ from typing import Any
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.child import Child, Signals, find
-from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
+from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds, try_seconds
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import complain, print_json, printable, table
 from coord.cli.reading import reader_of
@@ -21,8 +21,6 @@ from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, 
 
 #: Extra seconds to wait for the node's response, beyond the request's timeout.
 _MARGIN_SECONDS = 5.0
-#: How long to wait for the group's answer with --no-wait.
-_ANSWER_SECONDS = 10.0
 
 _DESCRIPTION = """\
 Wait for the lock, run the command, and release the lock. This works like flock(1), but across machines.
@@ -150,7 +148,7 @@ def _rows(lock: dict[str, Any]) -> list[list[str]]:
 def run(args: argparse.Namespace) -> int:
     fork_if_pid_1()
     find(args.command[0])
-    timeout = _ANSWER_SECONDS if args.no_wait else args.timeout
+    timeout = try_seconds(args) if args.no_wait else args.timeout
 
     def start(token: int, sequencer: str, kill_at: float) -> Child:
         names = {"COORD_LOCK_NAME": args.name, "COORD_LOCK_TOKEN": str(token), "COORD_SEQUENCER": sequencer}

@@ -51,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(arguments: Sequence[str]) -> int:
     check_platform()
     from coord.cli.commands import build_parser  # the subcommands cannot be imported on an unsupported platform
-    from coord.cli.control import select_seeds_on_spare
+    from coord.cli.control import refuse_on_postgres, select_seeds_on_spare
 
     try:
         parser = build_parser(*arguments[:1])
@@ -63,6 +63,7 @@ def _run(arguments: Sequence[str]) -> int:
         args = parser.parse(arguments)
         for warning in misspellings():
             complain(warning)
+        refuse_on_postgres(arguments[0], args)
         select_seeds_on_spare(args)
         code: int = args.func(args)
         return code

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
 from coord._backends.extras import loading
+from coord._backends.stores import is_postgres_url
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord._consensus.machine.move import MoveProgress
 from coord._platform.clock import clock
@@ -61,6 +62,12 @@ def add_parser(subparsers: Subparsers) -> None:
 def run(args: argparse.Namespace) -> int:
     if not (args.to or args.undo):
         raise CommandError("Pass either --to etcd://HOST:PORT,... or --undo.", USAGE)
+    if is_postgres_url(args.to):
+        raise CommandError(
+            "`coord move` migrates only to etcd. Nothing was changed. For PostgreSQL, run `coord snapshot save FILE`, "
+            "and then `coord snapshot restore FILE --endpoints URL`.",
+            USAGE,
+        )
     mover = _Mover(args)
     to = None
     if args.undo:

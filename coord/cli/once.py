@@ -19,7 +19,7 @@ from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
 from coord._features.jobs.rules import Period
 from coord.cli.child import Child, Signals, find
-from coord.cli.control import add_node_arguments, data_dir_of, seconds
+from coord.cli.control import add_node_arguments, data_dir_of, seconds, try_seconds
 from coord.cli.init import fork_if_pid_1
 from coord.cli.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.once_connection import connect
@@ -191,13 +191,14 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
-    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=ANSWER_SECONDS)
+    timeout = try_seconds(args)
+    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=timeout)
     supervisor = Supervisor(
         client,
         signals,
         job.start,
         grace=args.term_grace,
-        reply_timeout=2 * ANSWER_SECONDS,
+        reply_timeout=timeout + ANSWER_SECONDS,
         prepare=job.begin,
         ended=job.end,
     )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
+from coord._backends.stores import POSTGRES_SCHEME
 from coord._platform.paths import expand_path
 from coord._platform.strings import printable
 
@@ -65,6 +67,8 @@ class Parser(argparse.ArgumentParser):
         return parsed, rest
 
     def error(self, message: str) -> NoReturn:
+        # argparse quotes the arguments that it rejects, and a database URL may contain a password.
+        message = re.sub(rf"(?is)({POSTGRES_SCHEME.pattern}).*", r"\1...", message)
         super().error(printable(message).replace(printable(_MASK), "--"))
 
 

@@ -54,19 +54,20 @@ def start_client(settings: Settings, timeout: float | None) -> Client:
 
     `timeout` is the command's `--timeout`, or None if it has none.
     """
-    # etcd rejects keys. Those in the environment are for coord groups.
-    keys = None if settings.is_etcd and (not settings.key or "key" in settings.sources) else settings.load_keys()
+    is_store = settings.is_etcd or settings.is_postgres
+    # etcd and PostgreSQL reject keys. Those in the environment are for groups with members.
+    keys = None if is_store and (not settings.key or "key" in settings.sources) else settings.load_keys()
     name = process_name(settings.name)
 
     def make(options: Options) -> Client:
         with settings.naming_sources():
             client = Client(settings.addresses, group=settings.group, name=name, keys=keys, options=options)
-        if not settings.is_etcd:
+        if not is_store:
             set_backend(client, _UnwatchedBackend(client, settings.addresses, name=name, keys=keys))
         return client
 
     seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
-    return make(Options()).start(seconds) if settings.is_etcd else start_within_limit(make, seconds)
+    return make(Options()).start(seconds) if is_store else start_within_limit(make, seconds)
 
 
 def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Client:

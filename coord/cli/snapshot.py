@@ -35,7 +35,9 @@ from coord._consensus.machine.state_snapshot import DamagedState, MachineState, 
 from coord._consensus.raft.membership import read_membership
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.frame import fingerprint
+from coord.cli import database_backup
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
+from coord.cli.database import add_database_arguments, database_of
 from coord.cli.output import print_json, printable, table
 from coord.cli.subparsers import Subparsers
 from coord.node import Node
@@ -99,6 +101,7 @@ def _add_save(actions: Subparsers) -> None:
         "-d", "--data-dir", metavar="DIR", help="the data directory of a running or stopped member (COORD_DATA_DIR)"
     )
     parser.add_argument("--control", metavar="ADDRESS", help="the control socket of a running member (COORD_CONTROL)")
+    add_database_arguments(parser)
     add_timeout(parser)
     _add_output(parser)
     parser.set_defaults(func=save)
@@ -107,29 +110,33 @@ def _add_save(actions: Subparsers) -> None:
 def _add_restore(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "restore",
-        help="create a data directory for a new group from a backup",
+        help="create a new group from a backup, in data directories or in PostgreSQL",
         description="Create the data directory for one member of a new group that starts from the backup. Run this "
         "once for each member, on its machine, with a copy of the same file and the same --peers. Then start all "
         "members. The old group's sessions are ended, which releases their locks and deletes their ephemeral keys. "
-        "Fencing tokens and revisions continue above those of the old group, and its members are rejected.",
+        "Fencing tokens and revisions continue above those of the old group, and its members are rejected. For "
+        "PostgreSQL, run it once with --endpoints, before any process uses the group there.",
         epilog="Each group restored from the same file needs its own --attempt number. Restores on this machine are "
         f"recorded in FILE{HISTORY_SUFFIX}. By default, a member joins the latest attempt if it has not been restored "
         "for that attempt yet. Otherwise a new attempt starts.",
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument(
-        "-d", "--data-dir", metavar="DIR", required=True, help="the new data directory, which must be missing or empty"
+        "-d", "--data-dir", metavar="DIR", help="the new data directory, which must be missing or empty"
     )
-    parser.add_argument("--name", required=True, metavar="NAME", help="this member's name in --peers")
+    parser.add_argument("--name", metavar="NAME", help="this member's name in --peers")
     parser.add_argument(
         "--peers",
-        required=True,
         metavar="LIST",
         help="all members of the new group, including this one, in the same format as for coord node",
     )
     parser.add_argument("--group", metavar="NAME", help="name of the new group; default: the old group's name")
     parser.add_argument(
         "--attempt", type=int, metavar="N", help="restore attempt number, starting at 1; use the same for all members"
+    )
+    add_database_arguments(parser, group=False)
+    parser.add_argument(
+        "--without-registers", action="store_true", help="restore to PostgreSQL even if the old group used registers"
     )
     _add_output(parser)
     parser.set_defaults(func=restore)
@@ -277,31 +284,39 @@ def _read_content(path: str, file: Any, saved: BackupMetadata) -> MachineState:
 
 
 def save(args: argparse.Namespace) -> int:
-    addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
-    if len(addresses) > 1:
-        raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
     # Check that the target directory exists before contacting the group.
     directory = os.path.dirname(os.path.abspath(args.file))
     if not os.path.isdir(directory):
         raise CommandError(f"{args.file} cannot be written: there is no directory {directory}", USAGE)
+    if (settings := database_of(args)) is not None:
+        saved, cut = database_backup.capture(settings)
+        saved, source = write_file(args.file, saved, cut.chunks()), "PostgreSQL"
+    else:
+        saved, how = _save_member(args)
+        source = f"member {saved.member} {how}"
+    if args.output == "json":
+        print_json({"file": args.file, **_row(saved)})
+    else:
+        print(
+            f"saved {printable(args.file)}: group {printable(saved.group)}, index {saved.index}, {saved.size} bytes, "
+            f"from {source}"
+        )
+    return OK
+
+
+def _save_member(args: argparse.Namespace) -> tuple[BackupMetadata, str]:
+    addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
+    if len(addresses) > 1:
+        raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
     path = data_dir_of(args)
     try:
         client = ControlClient(addresses[0])
     except Unreachable:
         if path is None:
             raise
-        saved, how = _save_stopped(args.file, path, args.without_registers), "(stopped)"
-    else:
-        with client:
-            saved, how = _save_running(args, client), "(local state)" if args.local else "(confirmed by a quorum)"
-    if args.output == "json":
-        print_json({"file": args.file, **_row(saved)})
-    else:
-        print(
-            f"saved {printable(args.file)}: group {printable(saved.group)}, index {saved.index}, {saved.size} bytes, "
-            f"from member {saved.member} {how}"
-        )
-    return OK
+        return _save_stopped(args.file, path, args.without_registers), "(stopped)"
+    with client:
+        return _save_running(args, client), "(local state)" if args.local else "(confirmed by a quorum)"
 
 
 def _save_running(args: argparse.Namespace, client: ControlClient) -> BackupMetadata:
@@ -413,6 +428,15 @@ def _contents(state: MachineState) -> dict[str, Any]:
 
 
 def restore(args: argparse.Namespace) -> int:
+    if (settings := database_of(args)) is not None:
+        if (args.name, args.peers, args.attempt) != (None, None, None):
+            raise CommandError(
+                "--name, --peers and --attempt do not apply to PostgreSQL. Remove them, or pass --data-dir DIR.", USAGE
+            )
+        with open_file(args.file) as (saved, state):
+            return database_backup.restore(args, settings, saved, state)
+    if not args.data_dir or args.name is None or args.peers is None:
+        raise CommandError("Pass --data-dir, --name and --peers for a member, or --endpoints for PostgreSQL.", USAGE)
     if args.attempt is not None and not 1 <= args.attempt <= ATTEMPTS_MAX:
         raise CommandError(f"--attempt must be between 1 and {ATTEMPTS_MAX}, got {args.attempt}", USAGE)
     peers = peer_list.find(args.peers, field="--peers")

@@ -18,6 +18,7 @@ from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError
 from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, addresses_of, seconds
+from coord.cli.database import add_database_arguments, database_of
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
 from coord.cli.subparsers import Subparsers
 from coord.transports.address import Address
@@ -38,10 +39,12 @@ def add_parser(subparsers: Subparsers) -> None:
         "status",
         help="show the status of the group",
         description="Print one line per member. A node knows only its own term, applied index and state hash, so "
-        "select several nodes to compare them. Only the leader knows the match index and lag.",
+        "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
+        "PostgreSQL, print one line per session instead.",
         epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 5 a node timed out",
     )
     add_node_arguments(parser, several=True)
+    add_database_arguments(parser)
     parser.add_argument(
         "-w",
         "--watch",
@@ -59,6 +62,10 @@ def _interval(text: str) -> float:
 
 
 def status(args: argparse.Namespace) -> int:
+    if (settings := database_of(args)) is not None:
+        from coord.cli import database_status  # loads the state machine
+
+        return database_status.status(args, settings)
     pollers = [StatusPoller(address) for address in addresses_of(args.data_dir or [], args.control or [])]
     poll_all(pollers, clock() + _REPLY_SECONDS)
     problems = [each.problem for each in pollers if each.problem is not None]

@@ -22,7 +22,7 @@ def has_quorum(caller: Caller) -> bool:
 
 
 def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:
-    """Return all open sessions, sorted by owner. Only a member can list them."""
+    """Return all open sessions, sorted by owner. This needs a local copy of the state."""
     assert isinstance(caller.view, LocalView | StoredView)
     return [
         {

@@ -21,8 +21,11 @@ from coord._backends.control.state_export import report_hashes, snapshot_state
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
 from coord._features.calls.config_writes import outcome
+from coord._features.calls.local_view import LocalView
+from coord._features.calls.member_view import MemberView
 from coord._features.calls.revocation import revoke
 from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.cluster import end_session
 from coord._features.jobs import records as job_records
 from coord._features.jobs.cleanup import commit_start
 from coord._features.jobs.invocation import count
@@ -47,11 +50,11 @@ _LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metri
 OPERATIONS: dict[str, ControlOperation] = {}
 
 
-def _operation(name: str, *, needs_member: bool = False) -> Callable[[F], F]:
+def _operation(name: str, *, needs: type = object) -> Callable[[F], F]:
     """Register the decorated function as the operation `name`."""
 
     def register(function: F) -> F:
-        OPERATIONS[name] = ControlOperation(name, function, needs_member)
+        OPERATIONS[name] = ControlOperation(name, function, needs)
         return function
 
     return register
@@ -72,7 +75,7 @@ def _status(request: ControlRequest) -> dict[str, Any]:
     return status
 
 
-@_operation("settings", needs_member=True)
+@_operation("settings", needs=MemberView)
 def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
     """Return the node's settings (excluding secrets), its release, and the members' supported protocol versions."""
     replica = member_of(request.caller.running_loop())
@@ -274,14 +277,14 @@ def _revoke(request: ControlRequest, name: str, session: str, token: int, timeou
     return revoke(request.caller, name, int(session, 16), token, timeout)
 
 
-@_operation("sessions", needs_member=True)
+@_operation("sessions", needs=LocalView)
 def _sessions(request: ControlRequest, timeout: float) -> None:
     request.send_pages(list_sessions(request.caller, timeout))
 
 
 @_operation("end_session")
 def _end_session(request: ControlRequest, session: str, timeout: float) -> None:
-    request.node.cluster.end_session(int(session, 16), timeout=timeout)
+    end_session(request.caller, int(session, 16), timeout)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -348,7 +351,7 @@ def _forget(request: ControlRequest, name: str, timeout: float) -> bool:
 # The whole state.
 
 
-@_operation("snapshot", needs_member=True)
+@_operation("snapshot", needs=MemberView)
 def _snapshot(request: ControlRequest, linearizable: bool, timeout: float) -> None:
     """Send the backup metadata, followed by the current state. This does not block writes."""
     if linearizable:
@@ -359,7 +362,7 @@ def _snapshot(request: ControlRequest, linearizable: bool, timeout: float) -> No
         request.send_pages(chunk, _BYTES_PER_ITEM)
 
 
-@_operation("hash", needs_member=True)
+@_operation("hash", needs=MemberView)
 def _hash(request: ControlRequest, timeout: float) -> dict[str, Any]:
     report: dict[str, Any] = request.caller.running_loop().call(partial(report_hashes, request.caller), timeout)
     return report

@@ -15,7 +15,6 @@ from coord._backends.control.lock_listing import has_quorum
 from coord._backends.control.protocol import ITEM, VERSION, BadControlFrame, send_frame
 from coord._backends.control.stored_state import StoredView
 from coord._features.calls.caller import Caller
-from coord._features.calls.member_view import MemberView
 from coord._features.coordinator import Coordinator
 from coord._member.replica import Replica
 from coord.errors import CoordError, Unavailable
@@ -75,8 +74,8 @@ class ControlOperation:
 
     name: str
     function: Callable[..., Any]
-    #: Whether the operation requires a member. A client of the group cannot run such an operation.
-    needs_member: bool
+    #: The kind of view that the operation requires. A member has every kind.
+    needs: type
 
     @cached_property
     def parameters(self) -> dict[str, Any]:
@@ -98,7 +97,7 @@ class ControlOperation:
 
     def run(self, request: ControlRequest, arguments: dict[str, Any]) -> object:
         """Run the operation with checked arguments, and return its result."""
-        if self.needs_member and not isinstance(request.caller.view, MemberView | StoredView):
+        if not isinstance(request.caller.view, (self.needs, StoredView)):
             raise CommandError(
                 f"The {self.name} operation needs a member. Run this command on a member's machine, with --data-dir.",
                 USAGE,

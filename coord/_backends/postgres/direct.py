@@ -1,0 +1,95 @@
+"""Blocking access to a group's rows, for commands. Unlike a client, it opens no session and does not start a group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import psycopg
+from psycopg.rows import dict_row
+
+from coord._backends.postgres import sql
+from coord._backends.postgres.address import Address
+from coord._backends.postgres.body import damaged
+from coord._backends.postgres.link import Fetch, Fetched, Page, Read
+from coord._backends.postgres.login import describe, log_in
+from coord._backends.postgres.snapshots import Download
+from coord._backends.postgres.state import LogState
+from coord.errors import CoordError, Unavailable
+from coord.options import Options
+
+#: A concurrent snapshot can delete the rows that follow the previous one, but not this many times in a row.
+_LOAD_ATTEMPTS = 5
+
+_FACTS = """SELECT current_setting('server_version') AS version, current_setting('fsync')::boolean AS fsync,
+    current_setting('max_connections')::int AS max_connections,
+    (SELECT sum(numbackends)::int FROM pg_stat_database) AS connections,
+    pg_total_relation_size('coord.log') + pg_total_relation_size('coord.snapshot') AS table_bytes,
+    extract(epoch FROM clock_timestamp())::float8 AS time"""
+
+
+class Database:
+    """One connection. Its methods raise Unavailable if a statement fails or waits too long for a lock."""
+
+    def __init__(self, address: Address, group: str, *, may_install: bool = False) -> None:
+        """Connect. Raises the errors of `log_in`."""
+        self.address, self.group, self.literal = address, group, sql.literal(group)
+        self.login = log_in(address, may_install)
+
+    def close(self) -> None:
+        self.login.connection.close()
+
+    def run(self, statements: str) -> list[sql.Result]:
+        """Run `statements`, and return the first row of each SELECT."""
+        with self._translating_errors():
+            cursor = self.login.connection.execute(f"SET LOCAL lock_timeout = '10s';{statements}".encode())
+            results: list[sql.Result] = []
+            while cursor.nextset():
+                if (result := cursor.pgresult) is not None and result.nfields:
+                    results.append([result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)])
+            return results
+
+    def facts(self) -> dict[str, Any]:
+        """Return the server's settings, its Unix time, and the size of the tables of all groups."""
+        with self._translating_errors():
+            return self.login.connection.cursor(row_factory=dict_row).execute(_FACTS.encode()).fetchall()[0]
+
+    def load(self, state: LogState | None = None) -> tuple[LogState, bool]:
+        """Return the group's current state, and `Page.is_intact`. The state is empty if the group has no rows.
+
+        `state` is an earlier result, which is updated if possible. Also raises the errors of `LogState.apply`.
+        """
+        for _ in range(_LOAD_ATTEMPTS):
+            state = state or self._download()
+            while isinstance(page := self._ask(Read(state.last)), Page) and page.is_known:
+                for row in page.rows:
+                    state.apply(row)
+                state.machine.drop_changes()
+                state.machine.take_lock_events()
+                state.machine.take_session_events()
+                if state.last.position == page.head:
+                    return state, page.is_intact
+            state = None
+        raise damaged("coord.log lacks the rows that follow the snapshot")
+
+    def _download(self) -> LogState:
+        download = Download(Options(), lambda work: work()())
+        while download.request is not None:
+            fetched = self._ask(download.request)
+            assert isinstance(fetched, Fetched)
+            download.receive(fetched.part)
+        if isinstance(download.result, CoordError):
+            raise download.result
+        assert download.result is not None
+        return download.result
+
+    def _ask(self, request: Read | Fetch) -> Page | Fetched:
+        return sql.response(request, self.run(sql.statements(self.literal, request)))
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except psycopg.Error as error:
+            raise Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.") from None

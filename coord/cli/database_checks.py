@@ -1,0 +1,90 @@
+"""The checks of `coord doctor` for a group in PostgreSQL. They change nothing in the database."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from coord._backends.settings import Settings
+from coord._member.epoch import CLOCK_SKEW
+from coord.cli.checks import ERROR, PASSED, WARNING, Finding
+from coord.cli.database import NoSchema, no_group, open_database
+from coord.cli.database_status import notices, summarize
+from coord.errors import CoordError
+
+if TYPE_CHECKING:
+    from coord._backends.postgres.direct import Database
+
+_WHY_DATABASE = "Every process needs a connection to the primary, and the tables in the schema coord."
+#: Fewer free connections than this fraction of `max_connections` may not be enough for a rolling deployment.
+_FREE_CONNECTIONS = 0.2
+
+
+def findings(settings: Settings) -> Iterator[Finding]:
+    try:
+        with closing(open_database(settings)) as database:
+            yield from _check_server(database)
+            yield _check_group(database)
+    except NoSchema:
+        found = "the login works, but the schema coord does not exist yet, so nothing else was checked"
+        fix = "Start the application. If its role may not create a schema, run the SQL from `coord schema --role`."
+        yield Finding("database", WARNING, found, _WHY_DATABASE, fix)
+    except CoordError as error:
+        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Correct this, and run the command again.")
+
+
+def _finding(check: str, passed: bool, found: str, why: str, fix: str) -> Finding:
+    return Finding(check, PASSED, found, why) if passed else Finding(check, WARNING, found, why, fix)
+
+
+def _check_server(database: Database) -> Iterator[Finding]:
+    before, facts, after = time.time(), database.facts(), time.time()
+    found = f"{database.address.shown} is a primary with PostgreSQL {facts['version']}, and the role can use the tables"
+    yield Finding("database", PASSED, found, _WHY_DATABASE)
+    yield _finding(
+        "durability",
+        facts["fsync"],
+        f"fsync is {'on' if facts['fsync'] else 'off'}",
+        "Config values and job records are as durable as the database's commits.",
+        "Set fsync = on.",
+    )
+    listens = database.login.listens
+    yield _finding(
+        "notify",
+        listens,
+        "notifications arrive" if listens else "notifications do not arrive, as behind a transaction pooler",
+        "Without notifications, processes poll, so watches and waiting locks react later.",
+        "If that delay matters, use a direct connection or session pooling.",
+    )
+    used, limit = facts["connections"], facts["max_connections"]
+    yield _finding(
+        "connections",
+        limit - used >= _FREE_CONNECTIONS * limit,
+        f"{used} of {limit} connections are in use",
+        "Each process keeps one connection, and old and new processes overlap during a deployment.",
+        "Raise max_connections, or use a connection pooler.",
+    )
+    offset = max(0.0, before - facts["time"], facts["time"] - after)
+    yield _finding(
+        "clock",
+        offset < CLOCK_SKEW,
+        f"this machine's clock and the server's differ by {offset:.1f} s",
+        "Schedules and token epochs use the wall clocks. Leases do not.",
+        "Synchronize both clocks with NTP.",
+    )
+
+
+def _check_group(database: Database) -> Finding:
+    why = "Processes share locks and keys only if they use the same database and group name."
+    state, is_intact = database.load()
+    if not state.last.position:
+        return Finding("group", WARNING, no_group(database), why, "Start the application, or restore a backup.")
+    summary = summarize(database, state, is_intact)
+    found = (
+        f"group {database.group!r} has {summary['keys']} keys and {len(summary['sessions'])} sessions, and the tables "
+        f"of all groups take {database.facts()['table_bytes'] / 2**20:.1f} MiB"
+    )
+    delays = notices(summary)
+    return _finding("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")

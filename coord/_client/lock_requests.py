@@ -68,6 +68,8 @@ class LockRequests:
         #: The error that stopped this member permanently, or None.
         self._error: CoordError | None = None
         self.gate = GateNotice()
+        #: Until when single attempts keep waiting, because the engine is checking whether a holder is dead.
+        self.doubtful_until = float("-inf")
         self.cache = LockCache(self._on_uncached)
 
     def __len__(self) -> int:

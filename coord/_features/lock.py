@@ -180,7 +180,8 @@ class Lock:
 
         timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
             None uses `default_timeout`. With `blocking=False` or a timeout of 0, the call tries once without queueing,
-            and raises Unavailable if the group does not respond within `default_timeout`.
+            and raises Unavailable if the group does not respond within `default_timeout`. On PostgreSQL, it
+            also waits up to `session_ttl` for the lease of a holder that died while no other process was running.
 
         Raises AlreadyHeld if this handle already holds or is acquiring the lock, or if the caller is inside a `with`
         block of the same lock and would deadlock. Raises ConfigurationError if other handles use the lock with a
@@ -473,7 +474,10 @@ class Acquisition:
                 if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested():
                     break
                 yield partial(_check_not_behind_writer, lock, hold)
-            if not request.notified and not (yield WaitStep(waiter, deadline - loop.clock())) and request.give_up():
+            answered = request.notified or (yield WaitStep(waiter, deadline - loop.clock()))
+            if not (answered or self._waits) and (longer := loop.engine.requests.doubtful_until - loop.clock()) > 0:
+                answered = yield WaitStep(waiter, longer)
+            if not answered and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)
                 if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken

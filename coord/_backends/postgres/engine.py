@@ -457,8 +457,11 @@ class PostgresEngine(EngineBase):
         elif reply[0] != replies.SESSION_ENDED and (proposal := self.numbering.end(sequence)) is not None:
             self.counters.write_answered()
             is_denial = reply[0] == replies.DENIED and proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR)
-            is_doubtful = is_denial and self._is_doubtful(reply)
-            (self._doubtful if is_doubtful else self._answers).append((proposal.done, reply))
+            if is_denial and self._is_doubtful(reply):
+                self._doubtful.append((proposal.done, reply))
+                self.requests.doubtful_until = self.now + self.state.longest_ttl / NANOSECONDS + _STALL_SECONDS
+            else:
+                self._answers.append((proposal.done, reply))
 
     def _publish(self, notify: bool) -> None:
         """Report the last row's effects to this process. The row's writer also notifies the others that it affects."""

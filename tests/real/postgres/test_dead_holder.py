@@ -1,0 +1,23 @@
+"""A single attempt on the lock of a holder that died while no other process was running."""
+
+import subprocess
+import sys
+import time
+
+import coord
+from support.waiting import MAX_WAIT
+
+_TTL = 4.0
+_HOLDER = """
+import os, sys, coord
+here = coord.connect(sys.argv[1], group=sys.argv[2], options=coord.Options(session_ttl=float(sys.argv[3])), timeout=60)
+hold = here.lock("x").acquire()
+os._exit(0)
+"""
+
+
+def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect):
+    subprocess.run([sys.executable, "-c", _HOLDER, url, group, str(_TTL)], check=True, timeout=2 * MAX_WAIT)
+    time.sleep(2 * _TTL + 0.5)  # the TTL and the lock-delay must pass while no process runs
+    here = connect(options=coord.Options(default_timeout=_TTL - 1))
+    assert here.lock("x").acquire(blocking=False) is not None

@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from numbers import Real
-from typing import cast
+from typing import Any, Protocol, cast
 
 from coord._client.loop import Loop
 from coord._client.view import GroupView
@@ -19,7 +19,6 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
-from coord._features.calls.remote_view import Position, RemoteView
 from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger
@@ -37,6 +36,16 @@ _log = blocking_logger("coord.config")
 _taking = forks.ForkGuard()
 
 
+class _Resumable(Protocol):
+    """The view of a coordinator that continues in a forked child."""
+
+    def detach(self, watch: Watch) -> object:
+        """Return the position of `watch` in the parent, or None if it has none."""
+        ...
+
+    def resume(self, watch: Watch, position: Any) -> None: ...
+
+
 class _WatchSource:
     """Connects one watch to the current run of its coordinator. The watch keeps this object alive."""
 
@@ -47,7 +56,7 @@ class _WatchSource:
         self._view: GroupView = caller.view
         self._find: Callable[[], Watch | None] = lambda: None
         #: Where the parent's subscription was at the fork, or why the watch cannot continue.
-        self._position: Position | CoordError | None = None
+        self._position: object = None
         #: The event that the callback has not finished yet, and the thread that runs the callback.
         self._delivering: tuple[Event, int] | None = None
 
@@ -156,7 +165,7 @@ class _WatchSource:
                 self._end(watch, ClosedError(f"{self._caller.name!r} has been stopped."))
             return
         if self._loop is not None:
-            self._loop, self._position = None, cast(RemoteView, self._view).detach(watch)
+            self._loop, self._position = None, cast(_Resumable, self._view).detach(watch)
         if self._delivering is not None and self._delivering[1] == threading.get_ident():
             # Otherwise the callback would fork again in this child, and in each of its children.
             self._position = ForkedError("This watch cannot continue in a child process that its callback forked.")
@@ -172,7 +181,7 @@ class _WatchSource:
         elif not watch.closed:
             watch.notify_again()
             if position is not None:
-                cast(RemoteView, view).resume(watch, position)
+                cast(_Resumable, view).resume(watch, position)
 
     def _end(self, watch: Watch, error: CoordError) -> None:
         """End a watch that was not resumed. Its inherited events are dropped, because the parent delivers them."""

@@ -1,4 +1,4 @@
-"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads on a member."""
+"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads of a local copy."""
 
 from __future__ import annotations
 
@@ -16,9 +16,8 @@ from coord._features import config_map as maps
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
-from coord._features.calls.member_view import MemberView
+from coord._features.calls.local_view import LocalView
 from coord._features.watching import open_watch
-from coord._member.replica import member_of
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.aio.changes import ConfigChanges
@@ -35,8 +34,8 @@ class ConfigMap:
 
     def __init__(self, coordinator: HasBridge | Bridge) -> None:
         self._bridge = bridge_of(coordinator)
-        #: The member's view, once its plain reads no longer wait for the group.
-        self._current_view: MemberView | None = None
+        #: The view of the local copy, once its plain reads no longer wait for the group.
+        self._current_view: LocalView | None = None
 
     @property
     def sync(self) -> maps.ConfigMap:
@@ -207,21 +206,21 @@ class ConfigMap:
         max_age: float | None,
         min_revision: int | None,
     ) -> Any:
-        """Call `read` directly if the member's local copy can serve it without blocking. Otherwise use a thread."""
+        """Call `read` directly if the local copy can serve it without blocking. Otherwise use a thread."""
         bridge, timeout = self._bridge, await self._bridge.await_start(timeout)
         loop = bridge.caller.running_loop()
-        view = bridge.caller.view
-        if view is self._current_view and max_age is None and min_revision is None:
+        view, local = bridge.caller.view, self._current_view
+        if local is not None and view is local and max_age is None and min_revision is None:
             if linearizable:
                 loop.check()
                 started_at = loop.clock()
                 await bridge.run(steps.confirm_reads(bridge.caller, loop, timeout, TaskWaiter), timeout)
-                member_of(loop).freshness.confirm(started_at)
+                local.copy.freshness.confirm(started_at)
             return read(timeout=timeout)
         result = await bridge.request(
             partial(read, linearizable=linearizable, max_age=max_age, min_revision=min_revision), timeout
         )
-        if isinstance(view, MemberView) and not member_of(loop).freshness.is_blank:
+        if isinstance(view, LocalView) and not view.copy.freshness.is_blank:
             self._current_view = view
         return result
 

@@ -90,7 +90,7 @@ class Coordinator:
 
     @property
     def has_copy(self) -> bool:
-        """Whether this coordinator is a member, and therefore serves default reads from its local copy of the map."""
+        """Whether default reads use a local copy of the map, as they do on a member and on PostgreSQL."""
         return isinstance(self._caller.view, LocalView)
 
     @property

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from coord._backends.postgres.engine import PostgresEngine
+from coord._client.loop import Loop
 from coord._client.view import HoldName, LockFacts, timeout_error
-from coord._features.calls.caller import Feature
+from coord._client.watches import Watch
+from coord._consensus.machine.config_store import ConfigStore
+from coord._consensus.machine.records import changes_of
+from coord._features.calls.caller import Caller, Feature
 from coord._features.calls.local_view import LocalView
 from coord._member import queries
-from coord.errors import CoordError, Unsupported
+from coord.errors import Compacted, CoordError, IdentityError, Unsupported
 
 UNSUPPORTED: dict[Feature, str] = {
     "cluster": "`cluster` is not supported on PostgreSQL, because the group has no members. Nothing was done.",
@@ -32,12 +37,25 @@ def _refusal(feature: Feature) -> Callable[..., NoReturn]:
     return refuse
 
 
+class _Position(NamedTuple):
+    """The parent's copy at a fork. The watches have received all its changes, as forks wait for the loop iteration."""
+
+    group_number: int
+    epoch: int
+    store: ConfigStore
+
+
 class PostgresView(LocalView):
     """Implements `GroupView`. An uncontended lock sends no notification, so reads of locks first catch up."""
 
     history = transfer = change = _refusal("cluster")
     stem = transaction = transactions = await_decision = _refusal("transactions")
     operate = _refusal("registers")
+
+    def __init__(self, caller: Caller, loop: Loop) -> None:
+        super().__init__(caller, loop)
+        #: The watches that the loop has yet to resume. This process may fork before it does.
+        self._resuming: weakref.WeakKeyDictionary[Watch, _Position] = weakref.WeakKeyDictionary()
 
     @property
     def copy(self) -> PostgresEngine:
@@ -50,6 +68,38 @@ class PostgresView(LocalView):
 
     def leader(self) -> str | None:
         return "postgresql" if self.copy.can_send else None
+
+    def detach(self, watch: Watch) -> _Position:
+        """Detach `watch` from the parent's copy in a forked child, and return its position."""
+        copy = self.copy
+        copy.watches.discard(watch)
+        current = _Position(copy.identity.group_number, copy.machine.epoch, copy.machine.store)
+        return self._resuming.pop(watch, current)
+
+    def resume(self, watch: Watch, position: _Position) -> None:
+        """Resume `watch` from the result of `detach`. Does not block."""
+        self._resuming[watch] = position
+        self._loop.post(lambda: self._resume(watch, self._resuming.pop(watch)))
+
+    def _resume(self, watch: Watch, position: _Position) -> None:
+        copy, machine, before = self.copy, self.copy.machine, position.store.revision
+        if position.group_number != copy.identity.group_number or machine.applied_index < before:
+            watch.end(IdentityError("The group has been recreated since this process forked. Open a new watch."))
+            return
+        # A new epoch may have lost changes that the watch has received.
+        changes = machine.changes_since(before) if position.epoch == machine.epoch else None
+        if changes is None:
+            differences = position.store.differences(machine.store)
+            if watch.would_miss(before) and (differences or machine.store.revision != before):
+                message = (
+                    f"Some changes since revision {before + 1}, at which this process forked, are no longer available. "
+                    "Read the current state, then watch from its revision."
+                )
+                watch.end(Compacted(message, revision=machine.applied_index))
+                return
+            changes = [change for revision, writes in differences for change in changes_of(revision, writes, True)]
+        watch.put([change for change in changes if change.key.startswith(watch.prefix)])
+        copy.watches.add(watch)
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         return super().lock(name, self._catch_up(timeout))

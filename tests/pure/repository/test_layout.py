@@ -85,6 +85,7 @@ DOORS = {
     "zmq": ("coord.transports",),
     "cronsim": ("coord._consensus.wire.timetable",),
     "prometheus_client": ("coord.metrics",),
+    "psycopg": ("coord._backends.postgres", "coord._backends.extras"),
     "urllib3": ("coord._backends.etcd.gateway", "coord._backends.extras"),
 }
 FORBIDDEN_IMPORTS = {"pickle", "cPickle", "marshal", "shelve", "dill", "yaml", "imp"}

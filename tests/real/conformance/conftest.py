@@ -12,7 +12,7 @@ A test with the argument `size` scales its load with `size(count)`. That returns
 other entry points. `connect` and `etcd` also have a slow case with the full load.
 
 On `fork`, a test runs in a child that is forked after its fixtures were created. A test with the fixture `fork` starts
-in the parent instead, and continues in the child when it calls `fork()`.
+in the parent instead, and continues in the child when it calls `fork()`. Only those tests run on `postgres-fork`.
 """
 
 from __future__ import annotations
@@ -37,12 +37,13 @@ from conformance.forking import Fork
 from support.waiting import MAX_WAIT, until
 
 #: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point
-#: in each row that its markers allow. A test with the fixture `fork` runs on `fork` instead of `worker`.
+#: in each row that its markers allow. A test with the fixture `fork` runs on the next one, which forks.
 _KINDS = (
     ("single", "node"),
     ("worker", "fork", "open", "connect", "cache", "helper", "process"),
     ("etcd",),
-    ("aio-open", "aio-node", "aio-etcd"),
+    ("postgres", "postgres-fork", "pgbouncer"),
+    ("aio-open", "aio-node", "aio-etcd", "aio-postgres"),
 )
 assert sorted(itertools.chain(*_KINDS)) == sorted(entry.name for entry in ENTRY_POINTS)
 
@@ -66,11 +67,15 @@ def pytest_generate_tests(metafunc):
             unknown = [name for name in mark.args if not any(entry.matches(name) for entry in ENTRY_POINTS)]
             assert not unknown, f"{marker}: no such entry points: {unknown}"
             entries = [entry for entry in entries if entry.matches(*mark.args) is wanted]
+    if "fork" not in metafunc.fixturenames or metafunc.definition.get_closest_marker("needs"):
+        entries = [entry for entry in entries if entry.name != "postgres-fork"]
     assert entries, f"{metafunc.definition.name} runs on no entry point"
     default = {entry.name for entry in entries}
     if not metafunc.definition.get_closest_marker("smoke"):
         if "fork" in metafunc.fixturenames and "fork" in default:
             default.discard("worker")
+        if "postgres-fork" in default:
+            default.discard("postgres")
         default = {next((name for name in names if name in default), None) for names in _KINDS}
     cases = [(entry, f"on={entry.name}", () if entry.name in default else pytest.mark.slow) for entry in entries]
     if "size" not in metafunc.fixturenames:
@@ -115,7 +120,7 @@ def pytest_pyfunc_call(pyfuncitem):
     if any(entry.matches(*feature.entry_points) for feature in features):
         pyfuncitem.user_properties.append(("unsupported", True))
         test = partial(_expect_unsupported, test)
-    if entry.name == "fork" and "forker" in fixtures:
+    if entry.forks and "forker" in fixtures:
         forker = fixtures["forker"]
         forker.run(test if "fork" in fixtures else lambda: (forker.fork(), test()), fixtures["started"].close)
     else:
@@ -139,7 +144,7 @@ def current():
 
 
 @pytest.fixture
-def deployment(entry, current, record_property):
+def deployment(entry, current, record_property, request):
     record_property("entry point", entry.name)
     if current and current[0].entry != entry:
         current.pop().close()
@@ -149,6 +154,10 @@ def deployment(entry, current, record_property):
             made.start()
             on_error.pop_all()
         current.append(made)
+    if entry.name == "postgres-fork":
+        monkeypatch = request.getfixturevalue("monkeypatch")
+        monkeypatch.setenv("COORD_ENDPOINTS", current[0].address)
+        monkeypatch.setenv("COORD_SERVE", "1")
     return current[0]
 
 
@@ -220,11 +229,11 @@ def prefix():
 
 @pytest.fixture
 def fork(entry, forker):
-    """A function that forks on the entry point `fork`, and returns in the child. Elsewhere it does nothing.
+    """A function that forks on `fork` and `postgres-fork`, and returns in the child. Elsewhere it does nothing.
 
     The parent keeps running, as the master of gunicorn does. It calls the optional argument before the child continues.
     """
-    return forker.fork if entry.name == "fork" else lambda in_parent=None: None
+    return forker.fork if entry.forks else lambda in_parent=None: None
 
 
 @pytest.fixture
@@ -262,8 +271,10 @@ def create(entry, deployment, adapt, started):
         member = {"name": "c", "bind": address, "peers": {"c": address}, "options": options}
         member["data_dir"] = None if entry.backend in ("single", "connect", "cache") else f"{directory}/data"
         settings["registry"] = registry
-        if entry.is_etcd:
-            made = coord.Client(deployment.etcd.address, group=Path(directory).name, options=options, **settings)
+        if entry.name == "postgres-fork":
+            made = coord.from_env(group=Path(directory).name, options=options, **settings)
+        elif entry.is_external:
+            made = coord.Client(deployment.address, group=Path(directory).name, options=options, **settings)
         elif entry.backend in ("connect", "cache"):
             if not same_group:
                 started.enter_context(coord.Node(**member, registry=None))

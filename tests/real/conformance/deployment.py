@@ -10,6 +10,8 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 import coord
 from conformance.blocking import Blocking
 from conformance.entry_points import EntryPoint
@@ -197,29 +199,60 @@ class ThreeMembers(Deployment):
             return not any(row["locks"] or row["waiting"] or row["keys"] for row in sessions(client))
 
 
-class EtcdServer(Deployment):
-    """One etcd, with a new group for each test."""
+class Server(Deployment):
+    """One server of another system, with a new group for each test."""
 
     _groups = itertools.count()
-
-    def start(self):
-        # With room for the largest transaction of the API.
-        self.etcd = self.enter_context(Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257"))
+    address: str
 
     def begin_test(self):
         self.group = f"group-{next(self._groups)}"
         return self.connect("here")
 
     def connect(self, name, options=OPTIONS):
-        return coord.connect(self.etcd.address, group=self.group, name=name, options=options, timeout=MAX_WAIT)
+        return coord.connect(self.address, group=self.group, name=name, options=options, timeout=MAX_WAIT)
+
+
+class EtcdServer(Server):
+    def start(self):
+        # With room for the largest transaction of the API.
+        self.etcd = self.enter_context(Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257"))
+        self.address = self.etcd.address
 
     def expire(self, session):
         kv.revoke(self.etcd.gateway, session, soon())
 
 
+class PostgresServer(Server):
+    def start(self):
+        # Imported here, because the quick tests run without the drivers.
+        databases = pytest.importorskip("transactions.databases")
+        if databases.INITDB is None:
+            pytest.skip(databases.MISSING)
+        port = self.enter_context(databases.Postgres()).port
+        if self.entry.backend == "pgbouncer":
+            pooler = pytest.importorskip("transactions.pgbouncer")
+            if pooler.PGBOUNCER is None:
+                pytest.skip(pooler.PGBOUNCER_MISSING)
+            port = self.enter_context(pooler.PgBouncer(port)).port
+        self.address = f"postgresql://app@127.0.0.1:{port}/one"
+
+    def connect(self, name, options=OPTIONS):
+        if not self.entry.forks:
+            return super().connect(name, options)
+        return coord.from_env(group=self.group, name=name, options=options, registry=None).start(MAX_WAIT)
+
+    def expire(self, session):
+        with self.connect("expirer") as expirer:
+            loop = loop_of(expirer)
+            entry = encode_entry(commands.expire_session(session, expirer.status().term))
+            loop.call(lambda: loop.engine.outbox.add(entry), MAX_WAIT)
+            until(lambda: session not in loop.engine.machine.sessions, "the expiry")
+
+
 def deployment_for(entry: EntryPoint) -> Deployment:
-    kind = {"single": SingleMember, "etcd": EtcdServer}.get(entry.backend, ThreeMembers)
-    return kind(entry)
+    kinds = {"single": SingleMember, "etcd": EtcdServer, "postgres": PostgresServer, "pgbouncer": PostgresServer}
+    return kinds.get(entry.backend, ThreeMembers)(entry)
 
 
 def _expire(leader, session):

@@ -15,20 +15,43 @@ class EntryPoint:
     """One way to use coord."""
 
     name: str
-    #: How the synchronous coordinator is created: the name of an entry point that does not use asyncio.
+    #: How the synchronous coordinator is created: the name without "aio-" and "-fork".
     backend: str
 
     @property
     def is_aio(self) -> bool:
-        return self.name != self.backend
+        return self.name.startswith("aio-")
+
+    @property
+    def forks(self) -> bool:
+        return self.name.endswith("fork")
 
     @property
     def is_etcd(self) -> bool:
         return self.backend == "etcd"
 
     @property
+    def is_postgres(self) -> bool:
+        return self.backend in ("postgres", "pgbouncer")
+
+    @property
+    def is_external(self) -> bool:
+        """Whether another system stores the group, which then has no members."""
+        return self.is_etcd or self.is_postgres
+
+    @property
+    def is_client(self) -> bool:
+        """Whether the coordinator comes from `coord.connect`."""
+        return self.backend in ("connect", "cache") or self.is_external
+
+    @property
+    def has_copy(self) -> bool:
+        """Whether the coordinator reads its own copy of the state."""
+        return self.is_member or self.is_postgres
+
+    @property
     def is_member(self) -> bool:
-        """Whether the coordinator is a member on a thread, which reads its own copy of the state."""
+        """Whether the coordinator is a member on a thread."""
         return self.backend in ("single", "node")
 
     @property
@@ -42,8 +65,9 @@ class EntryPoint:
         return self.backend in ("node", "process", "open", "helper", "fork")
 
     def matches(self, *names: str) -> bool:
-        """Whether one of `names` is this entry point or its backend. "aio" matches all that use asyncio."""
-        return self.name in names or self.backend in names or (self.is_aio and "aio" in names)
+        """Whether one of `names` is this entry point or its backend. "aio" and "fork" match all of their kind."""
+        kind = "aio" if self.is_aio else "fork" if self.forks else self.name
+        return self.name in names or self.backend in names or kind in names
 
 
 @dataclass(frozen=True)
@@ -68,7 +92,11 @@ def _code(cell: str) -> tuple[str, ...]:
     return tuple(re.findall(r"`([^`]+)`", cell))
 
 
-ENTRY_POINTS = [EntryPoint(name, name.removeprefix("aio-")) for row in table("Entry points") for name in _code(row[0])]
+ENTRY_POINTS = [
+    EntryPoint(name, name.removeprefix("aio-").removesuffix("-fork"))
+    for row in table("Entry points")
+    for name in _code(row[0])
+]
 UNSUPPORTED = {
     name: Feature(name, _code(where), tuple(call for call in _code(calls) if re.fullmatch(r"[A-Z]\w+\.\w+", call)))
     for name, where, calls, _ in table("Unsupported features")

@@ -20,7 +20,7 @@ def test_the_synchronous_handles_are_available(entry, here):
     assert isinstance(wrapped.sync, coord.Coordinator)
     for name in ("cluster", "config", "transactions"):
         assert getattr(wrapped, name).sync is getattr(wrapped.sync, name)
-    assert here.has_copy is entry.is_member
+    assert here.has_copy is entry.has_copy
 
 
 @pytest.mark.only_on("aio")

@@ -23,7 +23,7 @@ def test_status(entry, deployment, here):
     assert revision <= status.applied_index <= status.commit_index
     assert tuple(member.name for member in status.members) == deployment.members
     assert (status.leader, len(status.state_hash)) == (None, 0) if entry.is_etcd else len(status.state_hash) == 16
-    if entry.matches("worker", "fork", "connect", "cache", "etcd"):
+    if entry.is_client or entry.matches("worker", "fork"):
         assert status.role == "client"
     else:
         assert status.role == ("leader" if status.leader == "c" else "follower")

@@ -36,9 +36,8 @@ def test_the_report_is_json(entry, here):
 
 @pytest.mark.not_on("single")
 def test_leads_names_the_leader(entry, here):
-    until(
-        lambda: here.health().leads() in (["the leader is an etcd server"] if entry.is_etcd else ["a leads", "b leads"])
-    )
+    external = "the leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no leader"
+    until(lambda: here.health().leads() in ([external] if entry.is_external else ["a leads", "b leads"]))
 
 
 def test_health_before_the_start_and_after_the_stop(entry, create):
@@ -49,7 +48,7 @@ def test_health_before_the_start_and_after_the_stop(entry, create):
     assert "not started" in json.loads(health.report())["problem"]
     with here:
         until(lambda: health.ready() == "", "readiness")
-        if not entry.matches("connect", "cache", "etcd"):
+        if not entry.is_client:
             until(lambda: health.leads() == "", "the leadership of its member")
     assert all("stopped" in reason for reason in (health.alive(), health.ready(), health.leads()))
     with pytest.raises(coord.ClosedError):

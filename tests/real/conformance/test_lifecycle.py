@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -50,19 +51,20 @@ def calls(entry, here):
         lambda: here.decide("decision", 1),
         lambda: here.transactions.in_doubt(),
     ]
-    return everywhere + ([] if entry.is_aio else synchronous) + ([] if entry.is_etcd else on_members)
+    return everywhere + ([] if entry.is_aio else synchronous) + ([] if entry.is_external else on_members)
 
 
 def test_name_group_and_options(entry, here):
     assert here.name.startswith("c-") if entry.is_open else here.name in ("c", "here")
-    assert here.group.startswith("group-") if entry.is_etcd else here.group == "coord"
+    assert here.group.startswith("group-") if entry.is_external else here.group == "coord"
     assert here.options == OPTIONS
     assert here.group in repr(here)
 
 
 @pytest.mark.not_on("single", "node", "process", "aio")
 def test_a_client_names_its_member(entry, deployment, here):
-    assert here.home in ([deployment.etcd.address.removeprefix("etcd://")] if entry.is_etcd else deployment.members)
+    servers = re.findall(r"127\.0\.0\.1:\d+", deployment.address) if entry.is_external else deployment.members
+    assert here.home in servers
 
 
 def test_the_default_timeout_may_be_set(here, cfg):

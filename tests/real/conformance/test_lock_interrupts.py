@@ -15,7 +15,7 @@ from coord._features import lock as lock_module
 from support.waiting import MAX_WAIT, until
 
 # These tests are slow, and all clients run the same lines. Tasks are cancelled instead: see tests/real/aio.
-pytestmark = [pytest.mark.only_on("single", "process", "connect", "etcd"), pytest.mark.not_on("aio")]
+pytestmark = [pytest.mark.only_on("single", "process", "connect", "etcd", "postgres"), pytest.mark.not_on("aio")]
 
 _FILES = {lock_module.__file__, hold_module.__file__}
 

@@ -46,7 +46,7 @@ def metrics(monkeypatch):
 @pytest.fixture
 def is_client(entry):
     """Whether the metrics are those of a client alone, without a member."""
-    return entry.matches("connect", "cache", "etcd")
+    return entry.is_client
 
 
 def test_writes_and_transactions(entry, is_client, create, metrics, fork):
@@ -62,18 +62,19 @@ def test_writes_and_transactions(entry, is_client, create, metrics, fork):
     role = "client" if is_client else "leader"
     page = metrics.expect(
         {
-            WRITES: 4,
+            WRITES: 3 if is_client and entry.forks else 4,  # a forked client has its own counters
             "coord_raft_proposals_total{result=given_up}": 0,
             "coord_up": 1,
             f"coord_raft_role{{role={role}}}": 1,
-            "coord_config_keys": None if is_client else 2,
+            "coord_config_keys": None if is_client and not entry.has_copy else 2,
+            "coord_raft_has_leader": None if is_client and not entry.has_copy else 1,
         }
     )
     assert page.nodes == {here.name if is_client else "c"}
-    for series in ("coord_raft_term", "coord_raft_has_leader", "coord_raft_elections_total", "coord_wal_writes_total"):
+    for series in ("coord_raft_term", "coord_raft_elections_total", "coord_wal_writes_total"):
         assert (series in page) is not is_client, series
 
-    if not entry.is_etcd:
+    if not entry.is_external:
         for fails in (False, False, True):
             with suppress(ZeroDivisionError), here.transaction() as transaction:
                 transaction.enlist(Connection(Store()), name="store").written.append("row")
@@ -133,6 +134,8 @@ def test_jobs(entry, is_client, create, metrics, fork):
     here = create(registry=metrics.registry).start()
     job = here.once(ODD_NAME, key="monday", attempts=10, retry=0.0)(lambda work: work())
     fork()
+    if is_client:
+        here.config.get("k")  # a forked client exports metrics once it has connected
     metrics.expect(job_series(0, 0, running=0, consecutive_failures=None) | {LAST_SUCCESS: None})
     began = time.monotonic()
     for _ in range(2):
@@ -161,17 +164,17 @@ def test_jobs(entry, is_client, create, metrics, fork):
         here.stop()
         restarted = Metrics()
         here = create(registry=restarted.registry, same_group=True).start()
-        if is_client:
+        if is_client and not entry.has_copy:
             assert here.once(ODD_NAME, key="monday")(lambda: None).run().outcome == "done"
         restarted.expect({LAST_SUCCESS: record.ended})
 
 
-def test_elections_and_hook_errors(is_client, create, metrics, fork):
+def test_elections_and_hook_errors(entry, is_client, create, metrics, fork):
     def expect(leads, changes, hook_errors):
         return metrics.expect(
             {
                 f"coord_election_is_leader{{name={ODD_NAME}}}": leads,
-                f"coord_election_has_leader{{name={ODD_NAME}}}": None if is_client else leads,
+                f"coord_election_has_leader{{name={ODD_NAME}}}": None if is_client and not entry.has_copy else leads,
                 f"coord_election_leader_changes_total{{name={ODD_NAME}}}": changes,
                 "coord_hook_errors_total": hook_errors,
             }

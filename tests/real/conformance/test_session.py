@@ -87,7 +87,7 @@ def test_a_missed_beat_costs_the_session(create):
         assert here.config.get("k", linearizable=True) is None
 
 
-@pytest.mark.not_on("connect", "cache", "etcd")
+@pytest.mark.not_on("connect", "cache", "etcd", "postgres", "pgbouncer")
 def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, create, fork):
     hangs, over = threading.Event(), threading.Event()
 

@@ -25,7 +25,7 @@ def covers(**methods):
     """For each parameter name, the methods whose parameter the test covers. A test that takes a
     coordinator runs on one entry point for each way of encoding a name."""
     COVERED.update(f"{method}({name})" for name, listed in methods.items() for method in listed.split())
-    return pytest.mark.only_on("node", "worker", "cache", "etcd")
+    return pytest.mark.only_on("node", "worker", "cache", "etcd", "postgres")
 
 
 class Odd(str):
@@ -207,7 +207,7 @@ def test_resources_of_transactions():
 
 
 @covers(name=of("Cluster", "add promote demote replace remove"), to="Cluster.transfer_leadership")
-@pytest.mark.not_on("worker", "etcd")
+@pytest.mark.not_on("worker", "etcd", "postgres")
 def test_members(create, tmp_path):
     here = create().start()
     cluster, name = here.cluster, Odd("new")

@@ -145,7 +145,7 @@ def test_a_three_phase_commit_needs_three_members(here):
         here.transaction(protocol="3pc", participants=["a"])
 
 
-@pytest.mark.not_on("node", "etcd")
+@pytest.mark.not_on("node", "etcd", "postgres", "pgbouncer")
 def test_the_refusal_of_a_three_phase_commit_is_also_a_configuration_error(here):
     with pytest.raises(coord.ConfigurationError, match="on disk"):
         here.transaction(protocol="3pc", participants=["a", "b"])

@@ -48,8 +48,14 @@ def test_the_method_raises(here, method):
         assert here.config.put("k", 1)
 
 
-@pytest.mark.only_on("etcd")
-@pytest.mark.needs("client options")
-@pytest.mark.parametrize("settings", [{"cache": ["k"]}, {"home": "leader"}], ids=str)
+@pytest.mark.only_on("etcd", "postgres", "pgbouncer")
+@pytest.mark.parametrize(
+    "settings",
+    [
+        pytest.param({"cache": ["k"]}, marks=pytest.mark.needs("client cache")),
+        pytest.param({"home": "leader"}, marks=pytest.mark.needs("client options")),
+    ],
+    ids=str,
+)
 def test_the_options_of_a_client_raise(create, settings):
     create(**settings)

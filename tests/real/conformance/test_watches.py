@@ -143,7 +143,7 @@ def test_a_revision_that_is_no_longer_kept_raises_compacted(entry, deployment, c
         with pytest.raises(coord.Compacted) as caught:
             node.config.watch(from_revision=revisions[4])
         oldest = caught.value.revision + 1
-        assert oldest == revisions[5] if entry.is_member else oldest > revisions[5]
+        assert oldest == revisions[5] if entry.has_copy else oldest > revisions[5]
         node.config.watch(from_revision=oldest).close()
         with node.config.watch(from_revision=revisions[5], conflate=False) as watch:
             assert [event.value for event in take(watch, 5)] == [5, 6, 7, 8, 9]
@@ -445,3 +445,32 @@ def test_a_watch_of_an_invalid_prefix_is_empty(cfg):
     for start in ("k" * 513, "\ud800"):
         with cfg.watch(start, timeout=0) as watch:
             assert list(watch) == []
+
+
+@pytest.mark.only_on("postgres-fork")
+def test_a_child_receives_the_changes_since_the_fork_or_learns_that_they_are_gone(create, fork):
+    cfg = create(replace(OPTIONS, history_revisions=5)).config
+    cfg["k1"] = cfg["k2"] = cfg["k3"] = 0
+    latest = cfg.watch("k", initial=False, timeout=MAX_WAIT)
+    every = cfg.watch("k", initial=False, conflate=False, timeout=MAX_WAIT)
+
+    def in_parent():
+        del cfg["k1"]
+        for value in range(20):
+            cfg["k2"] = cfg["other"] = value
+
+    fork(in_parent)
+    assert {(event.key, event.value) for event in take(latest, 2)} == {("k1", None), ("k2", 19)}
+    with pytest.raises(coord.Compacted, match="forked"):
+        next(every)
+    cfg["k4"] = 1
+    assert next(latest).key == "k4"
+
+
+@pytest.mark.only_on("fork")
+def test_a_child_receives_each_change_between_the_fork_and_its_start(cfg, fork):
+    with cfg.watch("k", conflate=False, timeout=MAX_WAIT) as watch:
+        cfg["k"] = 0
+        fork(lambda: [cfg.put(key, value) for value in (1, 2) for key in ("k", "other")])
+        cfg["k"] = 3
+        assert [event.value for event in take(watch, 4)] == [0, 1, 2, 3]

@@ -143,7 +143,7 @@ class ClientBackend:
         self._caller.loop = loop
         forks.register(self._caller)
         shutdown.register(self)
-        deadline = loop.clock() + timeout
+        deadline, pid = loop.clock() + timeout, os.getpid()
         try:
             loop.start(timeout)
             self._start_metrics(loop)
@@ -151,7 +151,8 @@ class ClientBackend:
                 raise self._caller.no_answer(True, timeout)
             self._caller.started()
         except BaseException:
-            self.end_run(GIVE_UP_SECONDS)
+            if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run
+                self.end_run(GIVE_UP_SECONDS)
             raise
         weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 

@@ -188,11 +188,12 @@ class Lifecycle:
         return True
 
     def _run_deferred(self, start: _DeferredStart) -> None:
+        pid = os.getpid()
         try:
             self._start_if_pending()
         except Exception as error:
             start.error = error
-            if clock() > start.awaited_until > 0 and not self._stopped:
+            if clock() > start.awaited_until > 0 and not self._stopped and os.getpid() == pid:
                 _log.warning("%s: cannot start, and will try again at its next use: %s", self._caller.name, error)
         finally:
             if self._deferred.get(None) is start:
@@ -227,7 +228,7 @@ class Lifecycle:
     def _begin(self, deadline: float, *, restart: bool = False) -> None:
         """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
         caller = self._caller
-        was_pending, was_stopped = caller.start_pending, self._stopped
+        was_pending, was_stopped, pid = caller.start_pending, self._stopped, os.getpid()
         self._starting, caller.start_pending = threading.get_ident(), True
         self._stopped = False
         try:
@@ -237,14 +238,17 @@ class Lifecycle:
                 self._reset_run(forked=False)
             self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
         except BaseException:
+            if os.getpid() != pid:
+                raise  # a greenlet continues in a forked child, whose state belongs to another run
             if caller.start_pending:
                 caller.loop, caller.start_pending = None, was_pending
             self._stopped |= was_stopped or caller.loop is not None
             raise
         finally:
-            self._starting = 0
-            if self._stopped:
-                self.stop(_STOP_SECONDS)
+            if os.getpid() == pid:
+                self._starting = 0
+                if self._stopped:
+                    self.stop(_STOP_SECONDS)
 
     def _reset_run(self, forked: bool) -> None:
         self._inherited = False  # so that carrying a registration over does not count as a use

@@ -1,0 +1,79 @@
+"""Forked workers and gevent, with the URL in COORD_ENDPOINTS."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from frameworks.server import Server, run
+from support.checkout import TESTS
+from support.waiting import LONG_WAIT, MAX_WAIT, until
+
+APPLICATION = """
+import os
+
+import celery
+import flask
+
+import coord
+import coord.contrib.celery
+import coord.contrib.flask
+
+here = coord.from_env(data_dir="unused")
+here.default_timeout = 60
+here.config["parent"] = os.getpid()
+tasks = celery.Celery(broker="memory://")
+web = flask.Flask(__name__)
+if os.environ["FRAMEWORK"] == "gunicorn":
+    coord.contrib.flask.Coord(here, web)
+
+
+@web.get("/")
+def count():
+    with here.lock("count"):
+        here.config["count"] = value = here.config.get("count", 0, linearizable=True) + 1
+    return {"pid": os.getpid(), "count": value}
+
+
+@celery.signals.worker_process_init.connect
+def count_in_child(**_):
+    here.config[f"children/{os.getpid()}"] = count()
+"""
+
+
+@pytest.mark.parametrize("threads", ["native", "gevent"])
+def test_the_parents_connection_survives_its_children(postgres, threads):
+    postgres.ask(f"CREATE DATABASE {threads} OWNER app")
+    url = f"postgres://app@127.0.0.1:{postgres.port}/{threads}?connect_timeout=300"
+    program = str(Path(__file__).with_name("forking_program.py"))
+    assert run(program, threads, str(postgres.port), threads, COORD_ENDPOINTS=url) == "3\n"
+
+
+def test_the_program_that_runs_on_every_deployment(url, group, tmp_path):
+    program = str(TESTS / "real/opening/from_env_program.py")
+    assert run(program, "forks_and_restarts", directory=tmp_path, COORD_ENDPOINTS=url, COORD_GROUP=group) == "70\n"
+
+
+@pytest.fixture
+def serve(url, group, tmp_path):
+    (tmp_path / "application.py").write_text(APPLICATION)
+    variables = {"COORD_ENDPOINTS": url, "COORD_GROUP": group, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+    return lambda *command: Server(tmp_path, *command, variables={**variables, "FRAMEWORK": command[0]}, cwd=tmp_path)
+
+
+@pytest.mark.parametrize("kind", [pytest.param("sync", marks=pytest.mark.slow), "gevent"])
+def test_a_preloading_gunicorn(serve, kind):
+    with serve("gunicorn", "--preload", "-w2", f"-k{kind}", "-bunix:{socket}", "application:web") as server:
+        server.ask_all(2)
+        assert server.stop() == 0
+    assert "Traceback" not in server.log() and "cannot use PostgreSQL" not in server.log()
+
+
+@pytest.mark.slow
+def test_celery_prefork(serve, connect):
+    here = connect(timeout=MAX_WAIT)
+    with serve("celery", "-A", "application:tasks", "worker", "-c2", "--pool=prefork") as server:
+        until(lambda: sum(key.startswith("children/") for key in here.config) >= 2, "both children", LONG_WAIT)
+        assert server.stop() == 0
+    assert "Traceback" not in server.log() and "cannot use PostgreSQL" not in server.log()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from importlib import import_module
 from importlib.util import module_from_spec
 
 import coord._version as version
@@ -36,7 +35,7 @@ def loading(backend: Store) -> Iterator[None]:
 
 def _check_psycopg() -> None:
     try:
-        import_module("psycopg")
+        import psycopg  # noqa: F401
     except ImportError as error:
         raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'coord[postgres]'") from error
 

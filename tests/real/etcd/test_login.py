@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import threading
 from contextlib import closing, suppress
 
@@ -15,6 +14,7 @@ from coord._backends.etcd import kv
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.gateway import Gateway
 from coord._platform.clock import clock
+from support.certificates import certificate
 from support.etcd_servers import Etcd, Server, program, soon
 from support.pages import output
 from support.waiting import MAX_WAIT, until
@@ -51,16 +51,6 @@ except coord.ConfigurationError as error:
 
 def test_without_the_extra(tmp_path):
     assert "coord[etcd]" in output(WITHOUT, tmp_path)
-
-
-def certificate(directory):
-    """Create a self-signed certificate without a common name. Returns its path and its key's."""
-    directory.mkdir(exist_ok=True)
-    cert, key = directory / "cert", directory / "key"
-    make = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext subjectAltName=IP:127.0.0.1"
-    command = [program("openssl", "openssl"), *make.split(), "-subj", f"/O={directory.name}"]
-    subprocess.run([*command, "-out", cert, "-keyout", key], check=True, capture_output=True, timeout=MAX_WAIT)
-    return cert, key
 
 
 def etcd_with_tls(cert, key):

@@ -29,6 +29,7 @@ from k8s.guide import CONTAINER, EXAMPLE, STATEFUL_CONTAINER, variables_of
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.waiting import LONG_WAIT, MAX_WAIT, until
+from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 
@@ -182,6 +183,32 @@ def test_a_pod_keeps_its_data_when_workers_restart_and_leaves_at_sigterm(directo
     assert members(second) == 1
     second.call("POST", "/export")
     second.stop()
+
+
+def test_one_variable_moves_the_manifest_to_postgresql(
+    directory: Path, running: ExitStack, request: pytest.FixtureRequest
+) -> None:
+    url = f"postgres://app:hunter2@127.0.0.1:{request.getfixturevalue('postgres').port}/one"
+    variables = elastic_variables() | {"COORD_ENDPOINTS": url}
+    hosts = [Host(directory, number, variables, running) for number in (1, 2)]
+    for host in hosts:
+        until(lambda host=host: host.passes("startupProbe") and host.passes("livenessProbe"), "the probes pass")
+    hosts[0].call("PUT", "/settings/colour")
+    tokens = [host.call("POST", "/export")["token"] for host in hosts]
+    until(lambda: any(host.runs() for host in hosts), "a run of the job", LONG_WAIT)
+    for host in hosts:
+        host.stop()
+
+    hosts.append(successor := Host(directory, 3, variables, running))
+    assert successor.coord("get", "settings/colour").strip() == "on"
+    assert tokens[0] < tokens[1] < successor.call("POST", "/export")["token"]
+    assert re.search(r"^report ", successor.coord("job", "ls"), re.MULTILINE)
+    successor.stop()
+    due_times = [due for host in hosts for _, due in host.runs()]
+    assert len(due_times) == len(set(due_times))
+    assert re.search(r"WARNING .* ignoring COORD_SEEDS, .*COORD_SECRET, because PostgreSQL", successor.server.log())
+    assert not any("hunter2" in host.server.log() for host in hosts)
+    assert not list(directory.glob("*/state"))
 
 
 @pytest.mark.slow

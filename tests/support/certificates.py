@@ -1,0 +1,18 @@
+"""Certificates for the tests of TLS."""
+
+from __future__ import annotations
+
+import subprocess
+
+from support.etcd_servers import program
+from support.waiting import MAX_WAIT
+
+
+def certificate(directory):
+    """Create a self-signed certificate without a common name. Returns its path and its key's."""
+    directory.mkdir(exist_ok=True)
+    cert, key = directory / "cert", directory / "key"
+    make = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext subjectAltName=IP:127.0.0.1"
+    command = [program("openssl", "openssl"), *make.split(), "-subj", f"/O={directory.name}"]
+    subprocess.run([*command, "-out", cert, "-keyout", key], check=True, capture_output=True, timeout=MAX_WAIT)
+    return cert, key

@@ -1,6 +1,6 @@
 """Run workers on real PostgreSQL servers under faults, and check their histories.
 
-Each scenario has its own server, and four workers with the default timings, two of which use PgBouncer. In the
+Each scenario has its own server, and four busy workers with the default timings. Two of them use PgBouncer. In the
 "newcomer" scenarios, a new process is the first to write after the fault. "full-disk" needs root.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -22,8 +21,6 @@ from transactions.databases import Postgres
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
 #: A scenario with fewer holds or acknowledged writes has shown nothing.
 _HOLDS_MIN, _WRITES_MIN = 15, 40
-#: Seconds between the starts of two scenarios, which use the most CPU time at their start.
-_STAGGER_SECONDS = 5
 
 
 def run(name, template, directory):
@@ -46,18 +43,16 @@ def run(name, template, directory):
 def main():
     parser = argparse.ArgumentParser(prog="python tests postgres", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (default: all)")
+    parser.add_argument("--jobs", type=int, default=6, help="scenarios that run concurrently; they mostly wait")
     parser.add_argument("--keep", action="store_true", help="keep the logs and histories of scenarios that pass")
     options = parser.parse_args()
     if unknown := [name for name in options.scenarios if name not in SCENARIOS]:
         parser.error(f"unknown scenario {unknown[0]!r}. Choose from {', '.join(SCENARIOS)}.")
-    names, runner, results = options.scenarios or list(SCENARIOS), Runner("postgres", keep=options.keep), []
-    # The scenarios mostly wait for leases, so they all run concurrently.
-    with Postgres() as template, ThreadPoolExecutor(len(names)) as pool:
+    names, runner = options.scenarios or list(SCENARIOS), Runner("postgres", keep=options.keep)
+    with Postgres() as template, ThreadPoolExecutor(options.jobs) as pool:
         template.ask("CHECKPOINT")
         template.stop()
-        for name in names:
-            results.append(pool.submit(runner.attempt, name, partial(run, name, template)))
-            time.sleep(_STAGGER_SECONDS)
+        results = [pool.submit(runner.attempt, name, partial(run, name, template)) for name in names]
         rows = [result.result() or ("", "", "", "", "FAILED") for result in results]
     print(table(HEAD, [(name, *map(str, row)) for name, row in zip(names, rows, strict=True)]))
     return runner.finish()

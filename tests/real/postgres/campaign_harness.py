@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -14,8 +15,14 @@ from transactions.pgbouncer import PgBouncer
 from transactions.proxy import Proxy
 from transactions.standby import Standby
 
-#: Options that permit values of `LARGE` bytes.
-LARGE, LARGE_VALUES = 1_000_000, {"max_value_bytes": 1 << 20, "max_transaction_bytes": 2 << 20}
+#: The size of a large value in bytes, and the options that permit it.
+LARGE = 1_000_000
+LARGE_VALUES = {
+    "max_value_bytes": 1 << 20,
+    "max_transaction_bytes": 2 << 20,
+    "max_batch_bytes": 3 << 20,
+    "max_append_bytes": 3 << 20,
+}
 #: Seconds to wait for a lock. The longest delay after a restart is 190 s.
 GRANT_WAIT = 240.0
 
@@ -28,6 +35,11 @@ class Link(Proxy):
 
     def pass_requests(self):
         self._open["request"].set()
+
+    def _pass(self, source, sink, upward, request):
+        if not upward:  # or the kernel would grow the buffer until it holds any result
+            source.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        super()._pass(source, sink, upward, request)
 
 
 class WorkerProcess(ScriptProcess):
@@ -98,8 +110,9 @@ class Deployment(ExitStack):
         worker.ask("put", key="frozen")
         assert worker.link.holds.wait(MAX_WAIT)
         worker.pause()
-        for _ in range(2):
-            writer.call("put", key="large", size=LARGE)
+        # A result ends with the row that takes it past 1 MiB. These rows make 6 MB of text, and Linux buffers 4 MiB.
+        writer.call("put", key="large", size=LARGE)
+        writer.call("put_all", keys=["large", "larger"], size=LARGE)
         worker.link.hold("answer")
         worker.link.pass_requests()
         return until(self.blocked_queries, "the server blocks on the frozen worker", interval=0.1)[0]

@@ -5,8 +5,10 @@ from __future__ import annotations
 import random
 import time
 from concurrent.futures import wait
+from contextlib import suppress
 from functools import partial
 
+import coord
 from campaigns.parent import call_all
 from coord._platform.clock import clock
 from postgres.campaign_harness import GRANT_WAIT, LARGE
@@ -15,6 +17,8 @@ from support.waiting import MAX_WAIT, until
 from transactions.databases import Postgres
 
 HOUR = 3600
+#: The session TTL of a holder that must outlast a fault on a busy machine.
+_LONG_TTL = 45.0
 
 
 def add_worker(deployment, pooled=False):
@@ -113,14 +117,15 @@ def full_disk(deployment):
     else:
         raise AssertionError("the full disk never stopped a write")
     deployment.server.free_disk()
-    write.result(MAX_WAIT)
+    with suppress(coord.OutcomeUnknown):  # a restart of the server ends all sessions
+        write.result(MAX_WAIT)
     holder.call("release", name="kept")
     _take_over(writer, "kept", token)
 
 
 def clock_steps(deployment):
     """Step the clocks while a worker holds a plain lock and one with a TTL. It must keep both."""
-    holder, locks = deployment.alive[0], {"kept": None, "kept-ttl": 600}
+    holder, locks = deployment.spawn(session_ttl=_LONG_TTL), {"kept": None, "kept-ttl": 600}
     for name, ttl in locks.items():
         holder.acquire(name, ttl=ttl)
     for with_workers in (False, True):
@@ -145,10 +150,13 @@ def clock_steps(deployment):
                 newcomer.kill()
 
 
-def _lose_commits(deployment, lose, newcomer_first):
-    """Call `lose` while a partitioned worker validly holds a lock, whose grant the database loses."""
+def _lose_commits(deployment, save, newcomer_first):
+    """Lose a grant whose partitioned holder is still valid. `save` returns a function that loses all later commits."""
     running = deployment.alive
-    holder, successor = deployment.spawn(), deployment.spawn(connect=False) if newcomer_first else running[0]
+    holder = deployment.spawn(session_ttl=_LONG_TTL)
+    holder.call("write")  # the database must keep a record of this TTL
+    lose = save()
+    successor = deployment.spawn(connect=False) if newcomer_first else running[0]
     time.sleep(3)
     call_all(running, "write")
     token = holder.acquire("kept")
@@ -169,12 +177,15 @@ def _lose_commits(deployment, lose, newcomer_first):
 
 
 def restore(deployment, newcomer_first=False):
-    deployment.dump()
-    _lose_commits(deployment, partial(deployment.restore, "--clean"), newcomer_first)
+    def save():
+        deployment.dump()
+        return partial(deployment.restore, "--clean")
+
+    _lose_commits(deployment, save, newcomer_first)
 
 
 def failover(deployment, newcomer_first=False):
-    _lose_commits(deployment, partial(deployment.fail_over, deployment.add_stale_standby()), newcomer_first)
+    _lose_commits(deployment, lambda: partial(deployment.fail_over, deployment.add_stale_standby()), newcomer_first)
 
 
 def two_primaries(deployment):

@@ -12,6 +12,7 @@ from contextlib import suppress
 import coord
 from campaigns.child import run_child
 from campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
+from coord._features.calls.caller import caller_of
 from coord._member import epoch
 from coord._platform.clock import clock
 from coord.testing import history
@@ -45,6 +46,9 @@ class Worker:
     def set_clock(self, offset):
         self._offset = offset
 
+    def problem(self):
+        return caller_of(self._here).running_loop().engine.problem
+
     # -- the config map
 
     def write(self, timeout=MAX_WAIT):
@@ -57,6 +61,12 @@ class Worker:
     def put(self, key, size=1, ttl=None):
         """Write `size` bytes without recording the call."""
         return self._here.config.put(key, random.randbytes(size), ttl=ttl, timeout=MAX_WAIT)
+
+    def put_all(self, keys, size):
+        transaction = self._here.config.transaction(timeout=MAX_WAIT)
+        for key in keys:
+            transaction.put(key, random.randbytes(size))
+        transaction.commit()
 
     def read(self, key):
         client = f"reader {next(self._numbers)}"

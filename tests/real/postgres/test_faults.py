@@ -1,0 +1,125 @@
+"""Failovers, restores, crashes and frozen workers. `python tests postgres` runs such faults under load."""
+
+from __future__ import annotations
+
+import pytest
+
+from campaigns.parent import call_all
+from postgres.campaign_checks import check_locks, check_writes
+from postgres.campaign_harness import LARGE_VALUES
+from postgres.worker_fixtures import deploy  # noqa: F401
+from support.waiting import MAX_WAIT, until
+
+# ruff: noqa: F811
+
+#: Longer than a failover or a restore, so that a grant without the delay would overlap the old holder's lease.
+TTL = 4.0
+
+
+def lose_grant(deployment, lose, successor, *, is_new):
+    """Call `lose` while a partitioned worker holds a lock, whose grant the database loses."""
+    holder = deployment.spawn()
+    lost = holder.call("write")
+    token = holder.acquire("lock")
+    if not is_new:
+        assert lost in successor.call("entries")
+    holder.link.cut()
+    lose()
+    if is_new:
+        successor.call("connect")
+
+    assert successor.acquire("lock") > token
+    assert not holder.call("is_held", name="lock")
+    holder.link.heal()
+    call_all([successor, holder], "write")
+    final, other = call_all([successor, holder], "entries")
+    assert final == other
+    assert check_locks(deployment) == 2
+    assert check_writes(deployment, final) == (4, 1)
+    assert lost not in final
+
+
+def start(deployment, *, is_new):
+    """Write a key that must survive, and return the worker that will take the lock over."""
+    first = deployment.spawn()
+    first.call("write")
+    if not is_new:
+        return first
+    first.call("stop")
+    return deployment.spawn(connect=False)
+
+
+@pytest.mark.parametrize("is_new", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_failover_that_loses_a_grant_gives_no_second_holder(deploy, is_new):
+    deployment = deploy(session_ttl=TTL)
+    successor = start(deployment, is_new=is_new)
+    standby = deployment.add_stale_standby()
+    lose_grant(deployment, lambda: deployment.fail_over(standby), successor, is_new=is_new)
+
+
+def test_a_restore_under_a_running_worker_gives_no_second_holder(deploy):
+    deployment = deploy(session_ttl=TTL)
+    successor = start(deployment, is_new=False)
+    deployment.dump()
+    lose_grant(deployment, lambda: deployment.restore("--clean"), successor, is_new=False)
+
+
+def test_a_new_process_detects_a_restore_into_the_same_tables(deploy):
+    deployment = deploy(session_ttl=TTL)
+    successor = start(deployment, is_new=True)
+    deployment.dump()
+
+    def restore():
+        deployment.ask("TRUNCATE coord.log, coord.snapshot")
+        deployment.restore("--data-only")
+
+    lose_grant(deployment, restore, successor, is_new=True)
+
+
+@pytest.mark.parametrize(
+    ("damage", "arguments"),
+    [("DROP SCHEMA coord CASCADE", ()), ("TRUNCATE coord.log, coord.snapshot", ("--data-only",))],
+    ids=["dropped", "emptied"],
+)
+def test_a_running_worker_waits_for_a_restore_to_finish(deploy, damage, arguments):
+    deployment = deploy()
+    worker = deployment.spawn()
+    kept = worker.call("write")
+    deployment.dump()
+    deployment.ask(damage)
+    until(lambda: "missing" in worker.call("problem"), "the worker finds the group missing", interval=0.1)
+
+    deployment.restore(*arguments)  # fails if the worker has created a table or a row
+    until(lambda: not worker.call("problem"), "the worker resumes", interval=0.1)
+    assert {kept, worker.call("write")} == set(worker.call("entries"))
+
+
+def test_an_acknowledged_write_survives_a_crash_despite_asynchronous_commits(deploy):
+    deployment = deploy(settings={"synchronous_commit": "off", "wal_writer_delay": "10s"})
+    worker = deployment.spawn()
+    deployment.ask("CHECKPOINT")
+    keys = {worker.call("write") for _ in range(5)}
+    deployment.server.stop()
+    deployment.server.start()
+    assert set(worker.call("entries")) == keys
+
+
+def test_concurrent_writes_need_no_retry_if_transactions_default_to_serializable(deploy):
+    deployment = deploy(settings={"default_transaction_isolation": "serializable"}, session_ttl=MAX_WAIT)
+    workers = [deployment.spawn() for _ in range(3)]
+    keys = {key for _ in range(30) for key in call_all(workers, "write")}
+    assert set(workers[0].call("entries")) == keys
+    assert not any("cannot use PostgreSQL" in worker.tail() for worker in workers)
+
+
+def test_a_frozen_worker_with_an_unread_result_does_not_block_writes(deploy):
+    deployment = deploy(session_ttl=MAX_WAIT, **LARGE_VALUES)
+    frozen, other = deployment.spawn(), deployment.spawn()
+    frozen.call("write")
+    assert "coord.append" in deployment.freeze_with_unread_result(frozen, other)
+    key = other.call("write")
+    assert deployment.blocked_queries()
+
+    frozen.link.heal()
+    frozen.resume()
+    assert key in frozen.call("entries")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import time
 from contextlib import closing
 from dataclasses import replace
 
@@ -17,6 +16,7 @@ from coord._consensus.machine.state_snapshot import MachineState, StateCapture
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.wire import version as protocol
 from coord._consensus.wire.frame import fingerprint
+from coord._features.jobs.records import timestamp
 from coord.cli.database import no_group, open_database
 from coord.cli.output import print_json, printable
 
@@ -55,7 +55,7 @@ def restore(args: argparse.Namespace, settings: Settings, saved: BackupMetadata,
     with closing(open_database(settings, may_install=True)) as database:
         from coord._backends.postgres.restore import restore  # needs the driver, which `open_database` has checked
 
-        machine = restore(database, backup, time.time()).machine
+        machine = restore(database, backup, timestamp()).machine
     shown, delay = database.address.shown, machine.locks.gate.remaining(machine.time) / NANOSECONDS
     if args.output == "json":
         result = {"index": machine.applied_index, "epoch": machine.epoch, "state_hash": f"{machine.state_hash:016x}"}

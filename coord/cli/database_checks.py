@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING
 
 from coord._backends.settings import Settings
+from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding
 from coord.cli.database import NoSchema, no_group, open_database
@@ -40,7 +40,7 @@ def _finding(check: str, passed: bool, found: str, why: str, fix: str) -> Findin
 
 
 def _check_server(database: Database) -> Iterator[Finding]:
-    before, facts, after = time.time(), database.facts(), time.time()
+    before, facts, after = timestamp(), database.facts(), timestamp()
     found = f"{database.address.shown} is a primary with PostgreSQL {facts['version']}, and the role can use the tables"
     yield Finding("database", PASSED, found, _WHY_DATABASE)
     yield _finding(

@@ -122,7 +122,7 @@ def _add_restore(actions: Subparsers) -> None:
     )
     parser.add_argument("file", metavar="FILE")
     parser.add_argument(
-        "-d", "--data-dir", metavar="DIR", help="the new data directory, which must be missing or empty"
+        "-d", "--data-dir", metavar="DIR", type=_path, help="the new data directory, which must be missing or empty"
     )
     parser.add_argument("--name", metavar="NAME", help="this member's name in --peers")
     parser.add_argument(
@@ -140,6 +140,13 @@ def _add_restore(actions: Subparsers) -> None:
     )
     _add_output(parser)
     parser.set_defaults(func=restore)
+
+
+def _path(text: str) -> str:
+    """Reject an unset shell variable, which would otherwise select COORD_ENDPOINTS."""
+    if not text:
+        raise argparse.ArgumentTypeError("DIR is empty. Pass a path.")
+    return text
 
 
 def _add_output(parser: argparse.ArgumentParser) -> None:
@@ -435,7 +442,7 @@ def restore(args: argparse.Namespace) -> int:
             )
         with open_file(args.file) as (saved, state):
             return database_backup.restore(args, settings, saved, state)
-    if not args.data_dir or args.name is None or args.peers is None:
+    if None in (args.data_dir, args.name, args.peers):
         raise CommandError("Pass --data-dir, --name and --peers for a member, or --endpoints for PostgreSQL.", USAGE)
     if args.attempt is not None and not 1 <= args.attempt <= ATTEMPTS_MAX:
         raise CommandError(f"--attempt must be between 1 and {ATTEMPTS_MAX}, got {args.attempt}", USAGE)

@@ -6,7 +6,6 @@ import signal
 import time
 from contextlib import closing
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -92,7 +91,7 @@ def test_tokens_continue_above_the_old_groups(old, at, connect, monkeypatch):
     file, token, _ = old
     # Grants wait for the end of the new epoch's minute.
     end_of_next_minute = (time.time() // 60 + 2) * 60 - 0.1
-    monkeypatch.setattr("coord.cli.database_backup.time", SimpleNamespace(time=lambda: end_of_next_minute))
+    monkeypatch.setattr("coord.cli.database_backup.timestamp", lambda: end_of_next_minute)
     output("snapshot", "restore", file, *at)
     with connect().lock("held").acquire(timeout=LONG_WAIT) as hold:
         assert hold.token > token

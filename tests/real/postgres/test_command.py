@@ -15,16 +15,9 @@ import pytest
 from cli.harness import Process, environment, error_line, output, parsed, run, run_forked
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
-from transactions.databases import Postgres, program
+from transactions.databases import program
 
 PASSWORD = "s3cr3t-pa55"
-
-
-@pytest.fixture(scope="module")
-def postgres(postgres_template):
-    """A server that has not been through crash recovery, after which even a new group would delay its first grant."""
-    with Postgres() as server:
-        yield server
 
 
 @pytest.fixture

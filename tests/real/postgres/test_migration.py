@@ -24,14 +24,6 @@ from coord.cli.snapshot import open_file, write_file
 from support.checkout import ROOT
 from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
-from transactions.databases import Postgres
-
-
-@pytest.fixture(scope="module")
-def postgres(postgres_template):
-    """A server that has not been through crash recovery, after which even a new group would delay its first grant."""
-    with Postgres() as server:
-        yield server
 
 
 @pytest.fixture

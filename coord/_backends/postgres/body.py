@@ -42,7 +42,7 @@ def decode(position: int, data: bytes) -> Body:
     try:
         fields = msgpack.unpackb(data, use_list=False)
         check_protocol(fields[0])
-        return Body._make(fields)
+        return Body(*fields)
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
         raise damaged(f"row {position} of coord.log is invalid") from error
 

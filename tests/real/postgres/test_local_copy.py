@@ -45,7 +45,7 @@ def test_a_process_reports_the_work_of_the_others(connect):
     with pytest.raises(ZeroDivisionError):
         job()
     job.pause()
-    worker.schedule("0 0 1 1 *", name="yearly")(lambda: None)
+    worker.schedule("yearly", "0 0 1 1 *")(lambda: None)
     worker.shards("mail", count=3).on_assigned(lambda shard: shard.stopping.wait())
     worker.election("boss").volunteer()
     with worker.lock("printer"):
@@ -99,7 +99,7 @@ job = here.once("bill", key=lambda: str(os.getpid()))(lambda: None)
 here.config["k"] = 1
 for _ in range(2):
     if not os.fork():
-        while not job.run().ran:
+        while job.run().outcome != "ran":
             pass
         sys.stdin.read()
         sys.exit()

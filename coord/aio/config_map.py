@@ -209,8 +209,8 @@ class ConfigMap:
         """Call `read` directly if the local copy can serve it without blocking. Otherwise use a thread."""
         bridge, timeout = self._bridge, await self._bridge.await_start(timeout)
         loop = bridge.caller.running_loop()
-        view, local = bridge.caller.view, self._current_view
-        if local is not None and view is local and max_age is None and min_revision is None:
+        view: object = bridge.caller.view
+        if (local := self._current_view) is not None and view is local and max_age is None and min_revision is None:
             if linearizable:
                 loop.check()
                 started_at = loop.clock()

@@ -15,6 +15,7 @@ from typing import Any
 
 from coord._client import watches
 from coord._client.watches import Event
+from coord._features.calls.local_view import LocalView
 from coord._platform.callbacks import check_callable, is_async
 from coord._platform.event_loops import TaskWaiter
 from coord._platform.logs import Log
@@ -103,11 +104,13 @@ class _Delivery:
         self.readers: set[TaskWaiter] = set()
         self._pump = Pump(bridge.callbacks, self._take, "watch")
         self._watch: watches.Watch | None = None
+        #: The existing keys have no later revision. Known only with a local copy.
+        self._opened_at = float("inf")
         #: The call of `on_end`, once it is due.
         self._last: deque[Call] = deque()
 
     async def catch_up(self) -> bool:
-        """Wait until the callback has no events left. Returns False after `default_timeout`."""
+        """Wait until the callback has handled the existing keys. Returns False after `default_timeout`."""
         if self.feed.closed:
             return True
         waiter = TaskWaiter()
@@ -120,7 +123,10 @@ class _Delivery:
             self.readers.discard(waiter)
 
     def _open(self) -> watches.Watch:
-        watch = self._watch = self._begin(self._notify)
+        watch = self._begin(self._notify)
+        if isinstance(view := self._bridge.caller.view, LocalView):
+            self._opened_at = view.copy.machine.applied_index
+        self._watch = watch
         watch.drains = self.callback is not None
         if (on_end := self._on_end) is not None:
             watch.when_over(partial(self._ended, on_end))
@@ -146,6 +152,8 @@ class _Delivery:
         if watch is not None and self.callback is not None:
             try:
                 if (event := watch.take()) is not None:
+                    if event.revision > self._opened_at:  # a busy watch may never run out of events
+                        self._wake_readers()
                     return partial(self._invoke, self.callback, event)
             except CoordError as error:
                 if not isinstance(error, ClosedError):

@@ -313,7 +313,7 @@ def test_a_callback_may_block_in_any_call(entry, cfg):
     assert is_newest(entry, cfg, results[0])
 
 
-def test_no_busy_watch_starves_another(cfg):
+def test_no_busy_watch_starves_another(entry, cfg, caplog):
     """One callback keeps triggering itself, while another watch waits for a single event."""
     done = threading.Event()
 
@@ -325,6 +325,7 @@ def test_no_busy_watch_starves_another(cfg):
     with cfg.watch("busy", callback=busy, conflate=False), cfg.watch("quiet", callback=lambda _: done.set()):
         cfg["quiet"] = 1
         assert done.wait(MAX_WAIT)
+    assert not (entry.has_copy and "has not caught up" in caplog.text)
 
 
 def test_a_callback_that_falls_behind_is_logged(cfg, backlog, caplog):

@@ -104,12 +104,14 @@ def test_an_acknowledged_write_survives_a_crash_despite_asynchronous_commits(dep
     assert set(worker.call("entries")) == keys
 
 
-def test_concurrent_writes_need_no_retry_if_transactions_default_to_serializable(deploy):
-    deployment = deploy(settings={"default_transaction_isolation": "serializable"}, session_ttl=MAX_WAIT)
-    workers = [deployment.spawn() for _ in range(3)]
-    keys = {key for _ in range(30) for key in call_all(workers, "write")}
+def test_rows_are_appended_at_read_committed_if_the_default_is_serializable(deploy):
+    deployment = deploy(settings={"default_transaction_isolation": "serializable"})
+    workers = [deployment.spawn() for _ in range(2)]
+    # At a higher level, an append fails only if it had to wait for another. The constraint makes it fail every time.
+    is_read_committed = "current_setting('transaction_isolation') = 'read committed'"
+    deployment.ask(f"ALTER TABLE coord.log ADD CHECK ({is_read_committed}) NOT VALID")
+    keys = {key for _ in range(10) for key in call_all(workers, "write")}
     assert set(workers[0].call("entries")) == keys
-    assert not any("cannot use PostgreSQL" in worker.tail() for worker in workers)
 
 
 def test_a_frozen_worker_with_an_unread_result_does_not_block_writes(deploy):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from postgres.campaign_checks import check_locks
 from postgres.worker_fixtures import deploy  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
@@ -55,10 +54,10 @@ def test_a_step_of_the_server_clock_alone_expires_no_key(deploy):
 
 
 def test_a_clock_step_does_not_shorten_the_delay_after_a_restart(deploy):
-    deployment = deploy(stepped=True, session_ttl=6.0)
+    deployment = deploy(stepped=True, session_ttl=2 * MAX_WAIT)
     holder, first = deployment.spawn(), deployment.spawn(connect=False)
     successor = deployment.spawn(connect=False)
-    token = holder.acquire("lock")
+    holder.acquire("lock")
     holder.link.cut()
     deployment.server.stop()
     deployment.server.start()
@@ -66,9 +65,9 @@ def test_a_clock_step_does_not_shorten_the_delay_after_a_restart(deploy):
     first.kill()
     deployment.set_clocks(HOUR, workers=True)
     successor.call("connect")
-    assert successor.acquire("lock") > token
-    assert not holder.call("is_held", name="lock")
-    assert check_locks(deployment) == 2
+    successor.call("write")
+    assert successor.call("acquire", name="lock", timeout=2) is None
+    assert holder.call("is_held", name="lock")
 
 
 def test_the_first_script_gets_the_lock_of_a_holder_that_died_long_ago(deploy):

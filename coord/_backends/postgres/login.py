@@ -38,7 +38,10 @@ _REFUSALS = {
 _SERVER = """SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on',
     pg_last_wal_replay_lsn() IS NOT NULL, current_setting('server_version_num')::int / 10000,
     EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
-            WHERE nspname = 'coord' AND proname = 'version')"""
+            WHERE nspname = 'coord' AND proname = 'version'),
+    EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore')"""
+#: A restore adds the primary keys after it has loaded all rows.
+_IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL"
 _PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
     FROM unnest(ARRAY['coord.log', 'coord.snapshot']) t, unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) p"""
 
@@ -127,13 +130,16 @@ def _read_only(address: Address) -> CoordError:
 
 def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
     """Check the server and the schema. Return `Login.has_recovered`."""
-    is_read_only, has_recovered, release, is_installed = _numbers(dialed, _SERVER)
+    is_read_only, has_recovered, release, is_installed, is_restoring = _numbers(dialed, _SERVER)
     if is_read_only:
         raise _read_only(address)
     if release < schema.OLDEST_SERVER:
         raise ConfigurationError(f"{address.shown} runs PostgreSQL {release}. Use {schema.OLDEST_SERVER} or later.")
     if not is_installed and not may_install:
         raise Unavailable("the schema coord is missing. Restore it, or restart the application to start an empty group")
+    # A new group would collide with the restored rows, and grant locks that are still held.
+    if not is_installed and is_restoring:
+        raise Unavailable("pg_restore is running, and may be about to restore the schema coord")
     if not is_installed:
         dialed.run(schema.install())
     if (version := _numbers(dialed, "SELECT coord.version()")[0]) > schema.VERSION:
@@ -141,6 +147,8 @@ def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
             f"The schema coord in {address.shown} has version {version}, but this release of coord supports only "
             f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
         )
+    if not _numbers(dialed, _IS_COMPLETE)[0]:
+        raise Unavailable("the schema coord is incomplete. Finish restoring it")
     if not _numbers(dialed, _PRIVILEGES)[0]:
         raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
     return bool(has_recovered)

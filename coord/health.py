@@ -7,13 +7,18 @@ They return promptly even if the background thread hangs or the group is down. `
 from __future__ import annotations
 
 import json
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
+from coord._features.dashboard.job_cache import JOB_CACHE, Listing
+from coord._features.dashboard.job_rows import attempt_row, job_row
+from coord._features.dashboard.problems import find_problems
 from coord._member.replica import Replica, member_of
+from coord._platform.clock import clock
 from coord.errors import CoordError, Unavailable
 
 if TYPE_CHECKING:
@@ -35,6 +40,8 @@ class Health(ABC):
 
     Each check returns within about a second. The result is "" on success, and otherwise the reason for the failure.
     """
+
+    _backend = "members"
 
     def __init__(self, caller: Caller, group: str) -> None:
         self._caller = caller
@@ -71,18 +78,53 @@ class Health(ABC):
         """Return the data for the status page as JSON.
 
         `age` is the age of the report in seconds. `problem` explains why the report could not be refreshed.
+        `problems` lists what needs attention in the group, worst first.
         """
-        problem = ""
-        loop = self._caller.loop
-        now = loop.clock() if loop is not None else 0.0
+        return json.dumps(self._overview(PROBE_SECONDS))
+
+    def _overview(self, seconds: float) -> dict[str, Any]:
+        """Return the report with its problems. Waits up to `seconds` for the jobs."""
+        report, listing, problem = self._with_jobs(seconds)
+        jobs = listing.jobs if listing else {}
+        return report | find_problems(report, jobs, self._caller.serving.unserved, problem)
+
+    def _jobs_report(self) -> str:
+        """Return the content of `jobs.json`."""
+        _, listing, problem = self._with_jobs(PROBE_SECONDS)
+        fields = json.dumps({**_freshness(listing, problem), "job_count": len(listing.jobs) if listing else 0})
+        return f'{fields[:-1]}, "jobs": {listing.rows if listing else "[]"}}}'
+
+    def _job_report(self, name: str, tracebacks: bool) -> str | None:
+        """Return the content of `job.json`, or None if there is no such job. Raises Unavailable if that is unknown."""
+        _, listing, problem = self._with_jobs(PROBE_SECONDS)
+        if listing is None or (job := listing.jobs.get(name)) is None:
+            if problem:
+                raise Unavailable(problem)
+            return None
+        attempts = [attempt_row(attempt, listing.now, tracebacks) for attempt in job.attempts]
+        return json.dumps({**job_row(name, job, listing.now), **_freshness(listing, problem), "attempts": attempts})
+
+    def _with_jobs(self, seconds: float) -> tuple[dict[str, Any], Listing | None, str]:
+        """Return the report, the latest listing of the jobs, and the reason why that listing is outdated or ""."""
+        deadline, report, cache = clock() + seconds, self._cached_report(), JOB_CACHE.get(self._caller)
+        if report["problem"]:
+            return report, cache.listing, report["problem"]
+        try:
+            listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
+        except Unavailable as error:
+            listing, failure = cache.listing, str(error)
+        return report, listing, failure if report["quorum_ok"] else "The group has no quorum."
+
+    def _cached_report(self) -> dict[str, Any]:
+        problem, now = "", clock()
         if now - self._reported_at >= _REPORT_SECONDS:
             try:
                 self._report = self._make_report(self._started())
                 self._reported_at = now
             except CoordError as error:
                 problem = str(error)
-        age = round(now - self._reported_at, 3) if self._report else None
-        return json.dumps({"group": self._group, **self._report, "age": age, "problem": problem})
+        age = round(max(0.0, now - self._reported_at), 3) if self._report else None
+        return {"group": self._group, "backend": self._backend, **self._report, "age": age, "problem": problem}
 
     def _started(self) -> Loop:
         """Return the event loop, or raise Unavailable if it has not started.
@@ -218,6 +260,10 @@ def why_not_ready(replica: Replica) -> str:
         if age < float("inf")
         else "the member is catching up"
     )
+
+
+def _freshness(listing: Listing | None, problem: str) -> dict[str, Any]:
+    return {"age": listing and round(clock() - listing.read_at, 3), "problem": problem, "now": time.time()}
 
 
 def _nothing() -> None:

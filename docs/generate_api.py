@@ -34,9 +34,8 @@ SECTIONS = [
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
-        "[jobs](../guides/jobs.md) that have their own trigger. With both, `job.run()` returns a `JobRun`.\n"
-        "A job also has [`pause`, `resume` and `trigger`](../guides/operating-jobs.md#from-python).",
-        "JobRun",
+        "[jobs](../guides/jobs.md) that have their own trigger. With both, the decorated function is a `Job`.",
+        "Job JobRun",
     ),
     (
         "The config map",
@@ -57,7 +56,7 @@ SECTIONS = [
         "Guides: [deployment](../guides/deployment.md) and [integrations](../guides/integrations.md).",
         "contrib.asgi.lifespan contrib.asgi.with_lifespan contrib.wsgi.serve contrib.flask.Coord "
         "contrib.django.get_wsgi_application contrib.django.get_asgi_application contrib.celery.serve "
-        "contrib.celery.LeaderScheduler",
+        "contrib.celery.LeaderScheduler contrib.dashboard.asgi contrib.dashboard.wsgi contrib.flask.dashboard",
     ),
     (
         "Testing",
@@ -102,6 +101,13 @@ INTERNAL = {
     "coord.Keys": "from_row refresh rights to_row",
     "coord.Watch": "abort begin_at begin_with conflates end first_revision has_callback is_over notify_again put take "
     "when_over would_miss",
+}
+#: The end of a signature, by its return type. These private types exist for type checkers.
+DECORATOR_TYPES = {
+    "Decorator[None]": ") -> Callable[[Function], Function]",
+    "AsyncDecorator[None]": ") -> Callable[[Function], Function]",
+    "JobDecorator": ") -> Callable[[Function], Job]",
+    "AsyncJobDecorator": ") -> Callable[[Function], AsyncJob]",
 }
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -177,6 +183,7 @@ def signature(prefix: str, function: Function, *, bound: bool, returns: bool = T
     parts = parts[bound:]
     start = f"async {prefix}(" if isinstance(function, ast.AsyncFunctionDef) else f"{prefix}("
     end = f") -> {ast.unparse(function.returns)}" if returns and function.returns else ")"
+    end = DECORATOR_TYPES.get(end.removeprefix(") -> "), end)
     text = start + ", ".join(parts) + end
     if len(text) > LINE_LENGTH:
         text = "\n".join([start, *(f"    {part}," for part in parts), end])
@@ -295,8 +302,8 @@ def pages() -> dict[Path, str]:
     return {
         REFERENCE / "api.md": page(
             "API reference",
-            "This page lists the public names of `coord`. All durations are in seconds. For `coord.aio`, see the\n"
-            "[asyncio API reference](api-asyncio.md).",
+            "This page lists the public names of `coord`. Pass a duration as seconds or as a `timedelta`.\n"
+            "Results and attributes are in seconds. For `coord.aio`, see the [asyncio API reference](api-asyncio.md).",
             "coord",
             SECTIONS,
         ),

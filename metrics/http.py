@@ -4,7 +4,7 @@
     /livez          200 if the background thread is running, even without a quorum, so a partition causes no restarts
     /readyz         200 if the group is usable through this coordinator
     /leader         200 if this member is the Raft leader, for routing requests to the leader
-    /               the status page, which loads its data from /report.json
+    /               the dashboard without actions or tracebacks; its data is in /report.json, /jobs.json and /job.json
 
 A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
 the node start a small built-in server with `coord.Node(..., metrics=9464)`.
@@ -13,19 +13,14 @@ the node start a small built-in server with `coord.Node(..., metrics=9464)`.
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
-import hashlib
 import logging
 import os
-import re
 import socket
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from functools import cache
-from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
 from typing import Any, Protocol
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
@@ -34,6 +29,18 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from coord._platform import sigpipe
 from coord.metrics.collector import GLOBAL
+from coord.metrics.pages import AsgiApp as AsgiApp
+from coord.metrics.pages import Health as Health
+from coord.metrics.pages import (
+    Response,
+    answer_page,
+    environment_of,
+    json_response,
+    send_asgi,
+    send_wsgi,
+    text_response,
+)
+from coord.metrics.pages import WsgiApp as WsgiApp
 
 logger = logging.getLogger("coord.metrics")
 
@@ -43,25 +50,6 @@ _REQUESTS_MAX = 32
 _REQUEST_TIMEOUT = 5.0
 #: Seconds for which a metrics response is cached. Only a misconfigured Prometheus scrapes more often.
 _METRICS_SECONDS = 0.5
-
-WsgiApp = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
-AsgiApp = Callable[
-    [
-        MutableMapping[str, Any],
-        Callable[[], Awaitable[MutableMapping[str, Any]]],
-        Callable[[MutableMapping[str, Any]], Awaitable[None]],
-    ],
-    Awaitable[None],
-]
-
-
-class Health(Protocol):
-    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
-
-    def alive(self) -> str: ...
-    def ready(self) -> str: ...
-    def leads(self) -> str: ...
-    def report(self) -> str: ...
 
 
 class Coordinator(Protocol):
@@ -80,9 +68,9 @@ class AsyncCoordinator(Protocol):
 def wsgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> WsgiApp:
     """Return a WSGI app that serves the metrics, the health checks and the status page.
 
-    The app can be mounted at any path or served on its own. A request takes at most a second.
+    The app can be mounted at any path or served on its own. A request takes at most about a second.
     """
-    return _wsgi((coordinator.sync if hasattr(coordinator, "sync") else coordinator).health(), registry)
+    return _wsgi(_health_of(coordinator), registry)
 
 
 def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistry = GLOBAL) -> AsgiApp:
@@ -90,58 +78,30 @@ def asgi(coordinator: Coordinator | AsyncCoordinator, registry: CollectorRegistr
 
     Requests run in the event loop's executor, so they never block the loop.
     """
-    served = wsgi(coordinator, registry)
+    served = _responder(_health_of(coordinator), registry)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
-        if scope["type"] != "http":
-            raise ValueError(f"coord.metrics.http only serves HTTP, but the ASGI scope type is {scope['type']}.")
-        captured: list[Any] = []
-
-        def answer() -> bytes:
-            return b"".join(served(_environment(scope), lambda status, headers: captured.extend((status, headers))))
-
-        body = await asyncio.get_running_loop().run_in_executor(None, answer)
-        status, headers = captured
-        named = [(name.lower().encode(), value.encode()) for name, value in headers]
-        await send({"type": "http.response.start", "status": int(status[:3]), "headers": named})
-        await send({"type": "http.response.body", "body": body})
+        await send_asgi(await asyncio.to_thread(served, environment_of(scope)), scope, send)
 
     return app
 
 
-def _environment(scope: Any) -> dict[str, Any]:
-    """Convert an ASGI scope to a WSGI environment, with only the keys that this module uses."""
-    prefix = scope.get("root_path", "")
-    headers = {f"HTTP_{name.decode('latin-1').upper().replace('-', '_')}": value for name, value in scope["headers"]}
-    return {
-        **{name: value.decode("latin-1") for name, value in headers.items()},
-        "REQUEST_METHOD": scope["method"],
-        "SCRIPT_NAME": prefix,
-        "PATH_INFO": scope["path"].removeprefix(prefix),
-        "QUERY_STRING": scope.get("query_string", b"").decode("latin-1"),
-    }
+def _health_of(coordinator: Coordinator | AsyncCoordinator) -> Health:
+    return (coordinator.sync if hasattr(coordinator, "sync") else coordinator).health()
 
 
 def _wsgi(health: Health, registry: CollectorRegistry) -> WsgiApp:
+    served = _responder(health, registry)
+    return lambda environ, start_response: send_wsgi(served(environ), environ, start_response)
+
+
+def _responder(health: Health, registry: CollectorRegistry) -> Callable[[dict[str, Any]], Response]:
     metrics = _Metrics(registry)
-
-    def app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        path, method = environ.get("PATH_INFO", ""), environ["REQUEST_METHOD"]
-        if path == "/metrics":
-            status, headers, body = metrics.page(environ)
-        else:
-            status, headers, body = _answer(health, method, environ.get("SCRIPT_NAME", ""), path)
-        # Copy the headers, because middleware may append to the list.
-        start_response(status, list(headers))
-        return [b"" if method == "HEAD" else body]
-
-    return app
+    return lambda environ: metrics.page(environ) if environ.get("PATH_INFO") == "/metrics" else _answer(health, environ)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Responses.
-
-_Response = tuple[str, list[tuple[str, str]], bytes]
 
 _CHECKS: dict[str, Callable[[Health], str]] = {
     "/livez": lambda health: health.alive(),
@@ -150,30 +110,18 @@ _CHECKS: dict[str, Callable[[Health], str]] = {
 }
 
 
-def _answer(health: Health, method: str, prefix: str, path: str) -> _Response:
-    """Return the response to a request. `prefix` is the path at which the app is mounted."""
-    if method not in ("GET", "HEAD"):
-        return _text("405 Method Not Allowed", "This endpoint is read-only.", ("Allow", "GET, HEAD"))
+def _answer(health: Health, environ: dict[str, Any]) -> Response:
+    path = environ.get("PATH_INFO", "")
+    if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
+        return text_response(405, "This endpoint is read-only.", ("Allow", "GET, HEAD"))
     if path in _CHECKS:
         why_not = _CHECKS[path](health)
-        return _text("503 Service Unavailable", why_not) if why_not else _text("200 OK", "ok")
-    if path == "/report.json":
-        return _response("200 OK", "application/json", health.report().encode())
-    if path == "/":
-        page, policy = _page()
-        return _response("200 OK", "text/html; charset=utf-8", page, ("Content-Security-Policy", policy))
-    if not path:
-        return _text("308 Permanent Redirect", "Add a trailing slash to the URL.", ("Location", f"{prefix}/"))
-    return _text("404 Not Found", f"Not found. Available paths: /, /metrics, /report.json, {', '.join(_CHECKS)}")
-
-
-def _text(status: str, text: str, *headers: tuple[str, str]) -> _Response:
-    return _response(status, "text/plain; charset=utf-8", f"{text}\n".encode(), *headers)
-
-
-def _response(status: str, kind: str, body: bytes, *headers: tuple[str, str]) -> _Response:
-    always = [("Content-Type", kind), ("Content-Length", str(len(body))), ("Cache-Control", "no-store")]
-    return status, [*always, ("X-Content-Type-Options", "nosniff"), *headers], body
+        return text_response(503, why_not) if why_not else text_response(200, "ok")
+    if path == "/session.json":
+        return json_response(200, '{"actions": false, "token": ""}')
+    return answer_page(health, environ, tracebacks=False) or text_response(
+        404, f"Not found. Available paths: /, /metrics, /report.json, /jobs.json, {', '.join(_CHECKS)}"
+    )
 
 
 class _Metrics:
@@ -184,9 +132,9 @@ class _Metrics:
         self._app = make_wsgi_app(registry)
         self._made_at = float("-inf")
         #: The cache key (the request's headers and query string) and the cached response.
-        self._last: tuple[object, _Response] | None = None
+        self._last: tuple[object, Response] | None = None
 
-    def page(self, environ: dict[str, Any]) -> _Response:
+    def page(self, environ: dict[str, Any]) -> Response:
         if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
             return self._make(environ)
         wanted = [environ.get(name) for name in ("HTTP_ACCEPT", "HTTP_ACCEPT_ENCODING", "QUERY_STRING")]
@@ -196,25 +144,10 @@ class _Metrics:
             self._made_at = now
         return last[1]
 
-    def _make(self, environ: dict[str, Any]) -> _Response:
+    def _make(self, environ: dict[str, Any]) -> Response:
         captured: list[Any] = []
         body = b"".join(self._app(environ, lambda status, headers: captured.extend((status, headers))))
-        return captured[0], captured[1], body
-
-
-@cache
-def _page() -> tuple[bytes, str]:
-    """Return the status page and its Content-Security-Policy.
-
-    The policy identifies the page's script by its hash, and allows no other script. Requests may go only to this
-    server.
-    """
-    page = Path(__file__).with_name("status.html").read_bytes()
-    script = re.search(rb"<script>(.*?)</script>", page, re.DOTALL)
-    assert script is not None
-    digest = base64.b64encode(hashlib.sha256(script[1]).digest()).decode()
-    loaded = f"script-src 'sha256-{digest}'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'"
-    return page, f"default-src 'none'; {loaded}; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
+        return Response(int(captured[0][:3]), captured[1], body)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

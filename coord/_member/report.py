@@ -4,13 +4,15 @@ however large the state is."""
 from __future__ import annotations
 
 import json
+import math
 import time
+from collections.abc import Collection, Container, Sequence
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from coord._client.counters import Counters
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.lock_table import LockRecord
+from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.transaction_table import INTENT, Decision
 from coord._consensus.paxos import fields
 from coord._consensus.paxos.engine import Paxos
@@ -53,14 +55,38 @@ _LISTS = (
 )
 
 
+class LockView(NamedTuple):
+    name: str
+    permits: int
+    holders: Collection[HoldRecord]
+    queue: Sequence[Waiting]
+    #: The (session, request) of each holder that caches the lock.
+    cached: Container[tuple[int, int]] = ()
+
+
+def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict[str, Any]:
+    """Return the report's locks and elections. `now` is the cluster time, and `unscanned` counts further locks."""
+    locks = [lock for lock in every if not is_shard_lock(lock.name)]
+    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
+    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+    # The longest waits come first, so that they are never left out.
+    plain.sort(key=lambda lock: min(one.requested_at for one in lock.queue[:_REQUESTS_MAX]) if lock.queue else math.inf)
+    return {
+        "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
+        "election_count": len(elections),
+        "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
+        "lock_count": unscanned + len(plain),
+    }
+
+
 def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
     machine, now = copy.machine, copy.group_time()
     every = machine.locks.records()
-    first = list(islice(every, _LOCKS_MAX))
-    locks = [lock for lock in first if not is_shard_lock(lock.name)]
-    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
-    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+    first = [
+        LockView(lock.name, lock.permits, lock.holders.values(), lock.queue, lock.cache.holds if lock.cache else ())
+        for lock in islice(every, _LOCKS_MAX)
+    ]
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(job_summaries(copy, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
     schedules = sorted(copy.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
@@ -81,10 +107,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "pause_count": len(pauses),
         "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
         "shard_count": len(shards),
-        "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
-        "election_count": len(elections),
-        "locks": [_lock(lock, now) for lock in plain[:_ROWS_MAX]],
-        "lock_count": len(every) - len(first) + len(plain),
+        **lock_report(first, now, len(every) - len(first)),
         "sessions": [_session(session) for session in queries.sessions(copy, _ROWS_MAX)],
         "session_count": len(machine.sessions),
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
@@ -221,7 +244,7 @@ def _transaction(record: Decision, now: int) -> dict[str, Any]:
     }
 
 
-def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
+def _lock(lock: LockView, now: int) -> dict[str, Any]:
     """Return the row for a lock. `now` is the cluster time."""
     return {
         "name": lock.name.removeprefix(ELECTION),
@@ -233,9 +256,9 @@ def _lock(lock: LockRecord, now: int) -> dict[str, Any]:
                 # JavaScript rounds numbers above 2**53.
                 "token_text": str(hold.token),
                 "held": max(0, now - hold.granted_at) / NANOSECONDS,
-                **({"cached": True} if lock.cache and (hold.session, hold.request) in lock.cache.holds else {}),
+                **({"cached": True} if (hold.session, hold.request) in lock.cached else {}),
             }
-            for hold in islice(lock.holders.values(), _REQUESTS_MAX)
+            for hold in islice(lock.holders, _REQUESTS_MAX)
         ],
         "holder_count": len(lock.holders),
         "queue": [

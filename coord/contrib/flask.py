@@ -9,10 +9,11 @@ from collections.abc import Callable
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
-from flask import request
+from flask import Blueprint, current_app, request
 
 from coord._platform import frameworks, uwsgi
 from coord.contrib import wsgi
+from coord.contrib._mount import REFUSED, Mount, check_authorize, user_in
 from coord.contrib._plugin import Handle, restartable
 
 if TYPE_CHECKING:
@@ -67,6 +68,36 @@ class Coord:
         if self._serves_in != os.getpid():
             self._serves_in = os.getpid()
             wsgi.serve(self._here)
+
+
+def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) -> Blueprint:
+    """Return the dashboard: `app.register_blueprint(dashboard(here, authorize=...), url_prefix="/coord")`.
+
+    authorize: as for `coord.contrib.dashboard.wsgi`, but it is called with Flask's request, in the request context. It
+        can use Flask-Login's `current_user`, and call `abort`.
+
+    Raises TypeError if `here` is not a coordinator, or if `authorize` is not a regular function.
+    """
+    check_authorize(authorize)
+    mount, blueprint = Mount(here), Blueprint("coord", __name__)
+
+    def view(page: str = "") -> Any:
+        response, environ = REFUSED, {**request.environ, "PATH_INFO": f"/{page}"}
+        if user := user_in(authorize(request)):
+            # Unlike the stream, `get_data` also works if a hook has read the body.
+            response = mount.respond(environ, lambda size: request.get_data(), user)
+        return response.body, response.status, response.headers
+
+    def exempt_from_csrf(endpoint: object, values: object) -> None:
+        # Flask-WTF would reject the dashboard's own CSRF token. It may be initialized after the blueprint.
+        if hasattr(csrf := current_app.extensions.get("csrf"), "exempt"):
+            csrf.exempt(view)
+
+    blueprint.url_value_preprocessor(exempt_from_csrf)
+    blueprint.add_url_rule("/", "dashboard", view)
+    pages = "action, 'report.json', 'jobs.json', 'job.json', 'session.json'"
+    blueprint.add_url_rule(f"/<any({pages}):page>", "page", view, methods=["GET", "POST"])
+    return blueprint
 
 
 def _is_server() -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Literal, NoReturn, cast
+from datetime import timedelta
+from typing import Any, Literal, cast
 
 from coord._backends.client import ClientBackend
 from coord._backends.etcd import kv
@@ -12,6 +13,7 @@ from coord._backends.etcd.address import parse
 from coord._backends.etcd.engine import EtcdEngine
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
+from coord._backends.etcd.report import etcd_report
 from coord._backends.etcd.view import UNSUPPORTED, EtcdReader, EtcdView
 from coord._backends.etcd.workers import Wakeups
 from coord._client.loop import Loop
@@ -22,7 +24,7 @@ from coord._features.calls.status import Status
 from coord._features.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
 from coord.errors import Unsupported
-from coord.health import Health
+from coord.health import PROBE_SECONDS, Health
 from coord.metrics.default_registry import Registry
 from coord.transports.base import Transport
 
@@ -116,7 +118,9 @@ class EtcdBackend(ClientBackend):
 
 
 class EtcdConfigMap(ConfigMap):
-    def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
+    def entries(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+    ) -> list[Entry]:
         reader = self._caller.config_as_of(linearizable, timeout)
         if isinstance(reader, EtcdReader):
             return reader.entries(check_prefix(prefix))
@@ -124,8 +128,10 @@ class EtcdConfigMap(ConfigMap):
 
 
 class _EtcdHealth(Health):
-    def _make_report(self, loop: Loop) -> NoReturn:
-        raise Unsupported("The status report is not supported on etcd. Use etcd's own metrics instead.")
+    _backend = "etcd"
+
+    def _make_report(self, loop: Loop) -> dict[str, Any]:
+        return {**etcd_report(cast(EtcdView, self._caller.view), PROBE_SECONDS), "node": self._caller.name}
 
     def _why_not_ready(self, loop: Loop) -> str:
         view = cast(EtcdView, self._caller.view)

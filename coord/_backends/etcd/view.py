@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import groupby
 from typing import Any, NoReturn
 from urllib.parse import unquote
 from weakref import WeakKeyDictionary
@@ -30,6 +31,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller, Feature
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
+from coord._member.report import LockView
 from coord._platform.threads import copy_error
 from coord.errors import CoordError, IdentityError, Unavailable, Unsupported
 
@@ -203,11 +205,25 @@ class EtcdView:
         with self.reading(None) as deadline:
             span = {**kv.under(self.layout.lock(prefix)[:-1]), "keys_only": True}
             pairs = kv.scan(self.gateway, span, deadline)[1]
-        return sorted({unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0]) for pair in pairs})
+        return sorted(set(map(self._lock_name, pairs)))
 
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
+
+    def all_locks(self, deadline: float) -> list[LockView]:
+        """Return every lock that is in use, from a single scan."""
+        revision, pairs = kv.scan(self.gateway, kv.under(self.layout.locks), deadline)
+        locks = []
+        for name, own in groupby(pairs, self._lock_name):
+            state = LockState(self.layout.lock(name), revision, list(own))
+            holders = [_hold(name, one) for one in state.holders.values()]
+            if (queue := [_waiting(name, one) for one in state.queue.values()]) or holders:
+                locks.append(LockView(name, state.permits, holders, queue))
+        return locks
+
+    def _lock_name(self, pair: kv.Pair) -> str:
+        return unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0])
 
     def leader_info(self, name: str) -> LeaderInfo | None:
         with self.reading(None) as deadline:

@@ -29,6 +29,7 @@ class _IndexedCopy:
 
 
 class PostgresHealth(Health):
+    _backend = "postgresql"
     _copy: _IndexedCopy | None = None
 
     def _why_not_ready(self, loop: Loop) -> str:
@@ -49,7 +50,6 @@ class PostgresHealth(Health):
             self._copy = _IndexedCopy(engine)
         return {
             **state_report(self._copy, engine.counters),
-            "backend": "postgresql",
             "node": self._caller.name,
             "role": "client",
             "term": TERM,

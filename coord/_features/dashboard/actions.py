@@ -1,0 +1,133 @@
+"""Validates and performs the actions of the dashboard, with the operations that `coord job` uses."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX
+from coord._features.calls.caller import Caller
+from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.dashboard.job_cache import JOB_CACHE
+from coord._features.jobs import operations, triggers
+from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
+from coord._features.jobs.listing import JobStatus, list_jobs
+from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
+from coord._features.jobs.store import CoordinatorStore
+from coord.errors import CoordError, OutcomeUnknown
+
+#: An action waits this many seconds for the group, and "run" waits as long for the result.
+_SECONDS = 4.0
+
+Reply = dict[str, Any]
+
+
+class UnknownJob(CoordError):
+    """The job has neither a schedule nor a record."""
+
+
+class Action(NamedTuple):
+    action: str
+    name: str
+    reason: str = ""
+    duration: float | None = None
+    #: Repeat a completed run.
+    again: bool = False
+
+
+def parse_action(body: bytes) -> Action:
+    """Return the action that a request's body describes. Raises ValueError, TypeError or ConfigurationError."""
+    try:
+        fields = json.loads(body)
+        action = Action(**{field: value for field, value in fields.items() if value is not None})
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        raise ValueError(
+            'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration" and "again" '
+            "may be added."
+        ) from None
+    if not isinstance(action.action, str) or action.action not in _ACTIONS:
+        raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(_ACTIONS)}.")
+    check_name(action.name, "job", NAME_BYTES_MAX)
+    check_duration("duration", action.duration)
+    reason = action.reason
+    if (
+        not isinstance(reason, str)
+        or len(reason) > TEXT_LENGTH_MAX
+        or reason.encode(errors="ignore").decode() != reason
+    ):
+        raise ValueError(f"The reason is invalid. Send text of up to {TEXT_LENGTH_MAX} characters.")
+    if not isinstance(action.again, bool):
+        raise TypeError('"again" is invalid. Send true or false.')
+    if (action.duration is not None and action.action != "pause") or (action.again and action.action != "run"):
+        raise ValueError('Only "pause" accepts a duration, and only "run" accepts "again".')
+    return action
+
+
+def perform(caller: Caller, action: Action, user: str) -> Reply:
+    """Perform the action, and return a reply with a `message`. Blocks for a few seconds, and raises CoordError."""
+    caller.await_start(_SECONDS)
+    store = CoordinatorStore(caller)
+    store.deadline = store.clock() + _SECONDS
+    job = list_jobs(store, action.name).get(action.name)
+    # Inside `coord.testing.in_memory`, a schedule is not stored before its first run.
+    if job is None and action.name not in SCHEDULE_NAMES.get(caller):
+        raise UnknownJob(f"There is no job {action.name!r} with a schedule or a recorded run.")
+    try:
+        return _ACTIONS[action.action](_Request(caller, store, action, job or JobStatus(), user))
+    finally:
+        JOB_CACHE.get(caller).expire()
+
+
+class _Request(NamedTuple):
+    caller: Caller
+    store: CoordinatorStore
+    action: Action
+    job: JobStatus
+    user: str
+
+
+def _pause(request: _Request) -> Reply:
+    _, store, action, job, user = request
+    operations.pause(store, action.name, user, action.duration, action.reason)
+    run = f" Its run in {job.summary.by} continues." if job.summary and job.summary.state == RUNNING else ""
+    return {"message": f"{action.name} is paused.{run}"}
+
+
+def _resume(request: _Request) -> Reply:
+    name = request.action.name
+    is_resumed = operations.resume(request.store, name, request.user)
+    return {"message": f"{name} was resumed." if is_resumed else f"{name} was not paused."}
+
+
+def _cancel(request: _Request) -> Reply:
+    name = request.action.name
+    worker = operations.cancel(request.store, name, request.user).worker
+    return {
+        "message": f"The run of {name} in {worker} was cancelled, and counts as failed. A regular function is not "
+        "interrupted, but it has lost the job's lock."
+    }
+
+
+def _run(request: _Request) -> Reply:
+    caller, store, action, job, user = request
+    name, paused = action.name, " It remains paused." if job.state == PAUSED else ""
+    try:
+        if (run_in_memory := RUN_TRIGGERED.get(caller)) is not None and name in SCHEDULE_NAMES.get(caller):
+            has_run = run_in_memory(caller, name, None, action.again, _SECONDS).outcome != DONE
+        else:
+            store.deadline = store.clock() + _SECONDS + triggers.WITHDRAW_SECONDS
+            attempt = triggers.trigger(store, name, user, None, action.again, _SECONDS)[1]
+            if attempt is not None and attempt.state != DONE:
+                raise CoordError(f"Job {name!r} failed in {attempt.worker}: {attempt.error or 'it was interrupted'}")
+            has_run = attempt is not None
+    except OutcomeUnknown as error:
+        if "is still running" not in str(error):
+            raise
+        return {"message": f"{name} has started, and is still running.{paused}"}
+    if not has_run:
+        return {"message": f"{name} was not run, because its latest due time has already completed.", "completed": True}
+    return {"message": f"{name} ran successfully.{paused}"}
+
+
+_ACTIONS: dict[str, Callable[[_Request], Reply]] = {"pause": _pause, "resume": _resume, "run": _run, "cancel": _cancel}

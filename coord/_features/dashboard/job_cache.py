@@ -1,0 +1,89 @@
+"""Shares one listing of the jobs between all viewers in a process, and limits the time spent on it."""
+
+from __future__ import annotations
+
+import json
+import math
+import threading
+import time
+from functools import cached_property
+
+from coord._features.calls.caller import Caller, CallerVar
+from coord._features.dashboard.job_reader import JobReader
+from coord._features.dashboard.job_rows import STATES, job_row, state_of
+from coord._features.jobs.listing import JobStatus
+from coord._features.jobs.store import CoordinatorStore
+from coord._platform.clock import clock
+from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
+from coord.errors import CoordError
+
+#: A listing is reused for at least this many seconds, and for this multiple of the CPU time that it took.
+_REUSE_SECONDS, _REUSE_FACTOR = 0.5, 10
+#: The timeout of each request to the group.
+_REQUEST_SECONDS = 3.0
+#: A listing that is still in use this many seconds after its expiry is reported as outdated.
+_OUTDATED_SECONDS = 5.0
+_ROWS_MAX = 10_000
+
+
+class Listing:
+    """The jobs at one time."""
+
+    def __init__(self, jobs: dict[str, JobStatus]) -> None:
+        self.jobs, self.read_at, self.now = jobs, clock(), time.time()
+
+    @cached_property
+    def rows(self) -> str:
+        """The rows of the jobs as a JSON array, worst first."""
+        names = sorted(self.jobs, key=lambda name: STATES.index(state_of(self.jobs[name])))[:_ROWS_MAX]
+        # Encoding the whole array in one call would hold the GIL.
+        rows = (json.dumps(job_row(name, self.jobs[name], self.now), separators=(",", ":")) for name in names)
+        return f"[{','.join(rows)}]"
+
+
+class JobCache:
+    """Reads the jobs on demand. A temporary thread does the work, so that no request has to wait for all of it."""
+
+    def __init__(self) -> None:
+        self.listing: Listing | None = None
+        self._reader, self._lock = JobReader(), threading.Lock()
+        #: Set when the latest refresh has ended.
+        self._ended: ReentrantEvent | None = None
+        self._expires_at, self._changed_at, self._failure = -math.inf, -math.inf, ""
+
+    def get(self, caller: Caller, seconds: float) -> tuple[Listing | None, str]:
+        """Return the latest listing, and the reason why it is outdated or "". Waits up to `seconds` for a refresh."""
+        with self._lock:
+            if clock() >= self._expires_at and (self._ended is None or self._ended.is_set()):
+                ended = ReentrantEvent()
+                thread = threading.Thread(target=self._refresh, args=(caller, ended), name="coord-jobs", daemon=True)
+                start_thread(thread, clock())
+                self._ended = ended
+        if self._ended is None or wait_in_slices(self._ended.wait, seconds) or self._failure:
+            return self.listing, self._failure
+        is_outdated = clock() > self._expires_at + _OUTDATED_SECONDS
+        return self.listing, "The jobs are still being read." if is_outdated else ""
+
+    def expire(self) -> None:
+        """Make the next request read the jobs again, because this process has changed them."""
+        self._changed_at = clock()
+        self._expires_at = min(self._expires_at, self._changed_at)
+
+    def _refresh(self, caller: Caller, ended: ReentrantEvent) -> None:
+        started_at, cpu_time = clock(), time.thread_time()
+        try:
+            store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
+            listing = Listing(
+                self._reader.read(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
+            )
+            listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
+            self.listing, self._failure = listing, ""
+        except CoordError as error:
+            self._failure = str(error)
+        finally:
+            reuse = max(_REUSE_SECONDS, _REUSE_FACTOR * (time.thread_time() - cpu_time))
+            self._expires_at = clock() + (reuse if self._changed_at < started_at else 0.0)
+            ended.set()
+
+
+JOB_CACHE: CallerVar[JobCache] = CallerVar(JobCache, per_run=True)

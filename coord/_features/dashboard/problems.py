@@ -1,0 +1,91 @@
+"""Finds the problems of a group, for the dashboard and `coord status`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from coord._features.dashboard.job_rows import last_error, state_of
+from coord._features.jobs.listing import LATE_SECONDS, JobStatus
+from coord._features.jobs.records import PAUSED, RUNNING
+
+#: Waiting for a lock becomes a problem after this many seconds.
+LONG_WAIT_SECONDS = 60.0
+_LISTED_MAX = 50
+#: Worst first.
+_KINDS = "unreachable", "quorum", "stale", "failing", "unserved", "overdue", "lock wait", PAUSED
+
+
+class Problem(NamedTuple):
+    kind: str
+    name: str
+    #: One or more sentences, which do not repeat the kind or the name.
+    text: str
+
+
+def find_problems(
+    report: Mapping[str, Any], jobs: Mapping[str, JobStatus], unserved: Iterable[str] = (), outdated: str = ""
+) -> dict[str, Any]:
+    """Return the fields `problems` and `problem_count` for a report.
+
+    report: the status report, which may lack any field except `group`.
+    unserved: descriptions of the work that this process declares and that no process serves.
+    outdated: the reason why `jobs` is outdated or incomplete, or "".
+    """
+    found = [*_of_group(report, outdated), *filter(None, (_of_job(name, job) for name, job in jobs.items()))]
+    # A schedule that has never been served is not stored in the group.
+    listed = {repr(problem.name) for problem in found}
+    found += [
+        Problem("unserved", work, "No process serves it. The workers' logs give the reason.")
+        for work in unserved
+        if work.partition(" ")[2] not in listed
+    ]
+    found.sort(key=lambda problem: _KINDS.index(problem.kind))
+    return {"problems": [problem._asdict() for problem in found[:_LISTED_MAX]], "problem_count": len(found)}
+
+
+def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
+    if report.get("problem"):
+        yield Problem("unreachable", report["group"], report["problem"])
+    elif not report.get("quorum_ok", True):
+        yield Problem("quorum", report["group"], "The group has no quorum, so no job starts and no lock is granted.")
+    elif outdated:
+        yield Problem("stale", report["group"], f"This list may be incomplete. {outdated}")
+    for shards in report.get("shards", ()):
+        if shards["unowned"]:
+            yield Problem("unserved", shards["name"], f"{shards['unowned']} of {shards['items']} shards have no owner.")
+    # The report lists neither elections nor shards as locks. Their waiters are standbys.
+    for lock in report.get("locks", ()):
+        waiter = max(lock["queue"], key=lambda waiter: waiter["waited"], default=None)
+        if waiter is not None and waiter["waited"] >= LONG_WAIT_SECONDS:
+            holders = ", ".join(holder["owner"] for holder in lock["holders"][:3]) or "a lock-delay"
+            others = f" The queue has {lock['queue_count']} waiters." if lock["queue_count"] > 1 else ""
+            text = f"{waiter['owner']} has waited {_duration(waiter['waited'])} for {holders}.{others}"
+            yield Problem("lock wait", lock["name"], text)
+
+
+def _of_job(name: str, job: JobStatus) -> Problem | None:
+    state, run = state_of(job), job.summary
+    overdue = job.schedule.overdue if job.schedule else 0.0
+    if state == PAUSED and job.pause is not None:
+        return Problem(
+            PAUSED, name, f"Paused by {job.pause.by}" + (f": {job.pause.reason}" if job.pause.reason else ".")
+        )
+    # A job still counts as failing during its retry.
+    if run is not None and (state == "failing" or (state == RUNNING and run.failures)):
+        count = f"The last {run.failures} attempts failed" if run.failures > 1 else "The last attempt failed"
+        workers = "No live worker serves it. " if job.schedule and not job.workers else ""
+        return Problem("failing", name, f"{workers}{count}: {last_error(job) or 'its record has expired'}")
+    if state == "unserved":
+        return Problem(state, name, "No live worker serves it. Start a worker, or use `coord job remove`.")
+    if overdue > LATE_SECONDS:
+        cause = f" Its run in {run.by} has not ended." if run and state == RUNNING else ""
+        return Problem("overdue", name, f"It is {_duration(overdue)} late.{cause}")
+    return None
+
+
+def _duration(seconds: float) -> str:
+    for unit, length in ("d", 86_400), ("h", 3600), ("min", 60):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} s"

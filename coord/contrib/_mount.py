@@ -1,0 +1,157 @@
+"""Handles the requests to a mounted dashboard, independently of the server interface and the framework."""
+
+from __future__ import annotations
+
+import hmac
+import inspect
+import json
+import re
+import secrets
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+from urllib.parse import urlsplit
+
+import coord.aio
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import Coordinator, backend_of
+from coord._features.dashboard.actions import UnknownJob, parse_action, perform
+from coord._platform.logs import blocking_logger
+from coord._platform.strings import shortened
+from coord.contrib._plugin import Handle
+from coord.errors import ClosedError, ConfigurationError, CoordError, OutcomeUnknown, Unavailable
+from coord.health import Health
+from coord.metrics.pages import Response, answer_page, json_response, message
+
+# `Log` would suppress a repeated action.
+_log = blocking_logger("coord.dashboard")
+
+BODY_BYTES_MAX = 8192
+REFUSED = message(403, "You are not allowed to use this dashboard. Log in, or ask for the permission.")
+_COOKIE = "coord_token"
+_TOKEN_IN_COOKIES = re.compile(rf"(?:^|[;,])\s*{_COOKIE}=([0-9a-f]{{32}})\s*(?:[;,]|$)")
+#: How long a request waits for a lazy coordinator to start, in seconds.
+_START_SECONDS = 1.0
+_USER_LENGTH_MAX = 100
+
+
+def check_authorize(authorize: object, *, may_be_async: bool = False) -> None:
+    """Raise TypeError unless `authorize` can be an authorization callback."""
+    if not callable(authorize):
+        raise TypeError(
+            f"authorize={authorize!r} is not a function. The dashboard shows tracebacks and operates jobs, so pass a "
+            "function that returns the user's name, or None to refuse the request."
+        )
+    if not may_be_async and any(map(inspect.iscoroutinefunction, (authorize, type(authorize).__call__))):
+        raise TypeError("authorize is an async function, which WSGI cannot await. Pass a regular function.")
+
+
+def user_in(result: object) -> str:
+    """Return the user's name, given the result of an authorization callback. Return "" if the request is refused.
+
+    Raises TypeError for other true values, such as a coroutine or a redirect to the login page.
+    """
+    if result is True:
+        return "dashboard"
+    if isinstance(result, str) or not result:
+        return shortened(str(result or ""), _USER_LENGTH_MAX).encode(errors="replace").decode()
+    if inspect.iscoroutine(result):
+        result.close()
+    raise TypeError(
+        f"authorize returned a {type(result).__name__}, so the request was refused. Return the user's name or True to "
+        "allow a request, and None or False to refuse it."
+    )
+
+
+class Mount:
+    def __init__(self, here: Handle) -> None:
+        """Raise TypeError if `here` is not a coordinator. Starts nothing."""
+        self._here = here.sync if isinstance(here, coord.aio.Coordinator) else here
+        if not isinstance(self._here, Coordinator):
+            raise TypeError(f"The dashboard cannot use {here!r}. Pass a coordinator, such as coord.from_env().")
+        self._health: tuple[object, Health] | None = None
+
+    def respond(
+        self, environ: Mapping[str, Any], read: Callable[[int], bytes], user: str, *, may_operate: bool = True
+    ) -> Response:
+        """Return the response to the request of a user who may view the dashboard. Blocks for a few seconds at most.
+
+        `read` returns up to the given number of bytes of the request's body.
+        """
+        path, method = environ.get("PATH_INFO", ""), environ["REQUEST_METHOD"]
+        allowed = ("POST",) if path == "/action" else ("GET", "HEAD")
+        if method not in allowed:
+            return message(405, f"Use {allowed[0]} for this path.", ("Allow", ", ".join(allowed)))
+        if path == "/action":
+            if reason := _why_forged(environ) if may_operate else "You may view jobs, but not operate them.":
+                _log.warning("A dashboard action of %r was refused. %s", user, reason)
+                return message(403, reason)
+            return self._act(environ, read, user)
+        if path == "/session.json":
+            return _session(environ, may_operate)
+        if path.endswith(".json"):
+            with suppress(CoordError):  # the response has the reason
+                caller_of(self._here).await_start(_START_SECONDS)
+        return answer_page(self._current_health(), environ, tracebacks=True) or message(404, "There is no such page.")
+
+    def _current_health(self) -> Health:
+        # The object caches the report. `coord.testing.in_memory` replaces the backend.
+        backend, known = backend_of(self._here), self._health
+        if known is None or known[0] is not backend:
+            known = self._health = backend, backend.health()
+        return known[1]
+
+    def _act(self, environ: Mapping[str, Any], read: Callable[[int], bytes], user: str) -> Response:
+        length = str(environ.get("CONTENT_LENGTH") or "")
+        if not re.fullmatch("[0-9]{1,18}", length):
+            return message(411, "The request has no valid Content-Length.")
+        if int(length) > BODY_BYTES_MAX:
+            return message(413, f"The body is larger than {BODY_BYTES_MAX} bytes.")
+        try:
+            action = parse_action(read(int(length)))
+        except (ValueError, TypeError, ConfigurationError) as error:
+            return message(400, str(error))
+        try:
+            status, reply = 200, perform(caller_of(self._here), action, user)
+        except CoordError as error:
+            is_down = isinstance(error, Unavailable | OutcomeUnknown | ClosedError)
+            status, reply = 404 if isinstance(error, UnknownJob) else 503 if is_down else 409, {"message": str(error)}
+        # A warning, because the default logging configuration drops lower levels.
+        _log.warning("Dashboard user %r asked to %s job %r: %r", user, action.action, action.name, reply["message"])
+        return json_response(status, json.dumps(reply))
+
+
+def _session(environ: Mapping[str, Any], may_operate: bool) -> Response:
+    """Return the CSRF token, and store it in a cookie. Workers then need no shared secret to check it."""
+    token = next(iter(_cookie_tokens(environ)), None) or secrets.token_hex(16)
+    # The default path is the mount point as the browser sees it, even behind a proxy that adds a prefix.
+    cookie = f"{_COOKIE}={token}; HttpOnly; SameSite=Strict"
+    return json_response(200, json.dumps({"actions": may_operate, "token": token}), ("Set-Cookie", cookie))
+
+
+def _cookie_tokens(environ: Mapping[str, Any]) -> list[str]:
+    return _TOKEN_IN_COOKIES.findall(environ.get("HTTP_COOKIE", "").replace(";", ";;"))
+
+
+def _why_forged(environ: Mapping[str, Any]) -> str:
+    """Return why a request may come from another site, or "".
+
+    The token alone is not enough. A permissive CORS policy reveals it, and a sibling domain can set the cookie.
+    """
+    if (site := environ.get("HTTP_SEC_FETCH_SITE")) is not None:
+        if site != "same-origin":
+            return "The request comes from another site."
+    elif (origin := environ.get("HTTP_ORIGIN")) is not None and not _is_own(origin, environ):
+        return "The request's Origin differs from its Host. A proxy must pass on Host or set X-Forwarded-Host."
+    token = environ.get("HTTP_X_COORD_TOKEN", "").encode(errors="replace")
+    if not any(hmac.compare_digest(token, known.encode()) for known in _cookie_tokens(environ)):
+        return f"The header X-Coord-Token does not match the cookie {_COOKIE}. Reload the page."
+    return ""
+
+
+def _is_own(origin: str, environ: Mapping[str, Any]) -> bool:
+    hosts = f"{environ.get('HTTP_HOST', '')},{environ.get('HTTP_X_FORWARDED_HOST', '')}".lower().split(",")
+    try:
+        return urlsplit(origin.lower()).netloc in filter(None, map(str.strip, hosts))
+    except ValueError:
+        return False

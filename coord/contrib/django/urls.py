@@ -1,0 +1,59 @@
+"""The dashboard for Django: `path("coord/", include("coord.contrib.django.urls"))`.
+
+Viewing needs the permission "coord_contrib.view_dashboard". "coord_contrib.operate_jobs" also allows the actions.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from django.conf import global_settings, settings
+from django.db import transaction
+from django.http import HttpResponse
+from django.urls import NoReverseMatch, is_valid_path, re_path, reverse
+from django.views.decorators.csrf import csrf_exempt
+
+import coord.contrib.django
+from coord.contrib._mount import REFUSED, Mount, user_in
+from coord.errors import ConfigurationError
+
+
+@cache
+def _mount() -> Mount:
+    return Mount(coord.contrib.django.here)
+
+
+def _dashboard(request: Any, page: str = "") -> Any:
+    if not hasattr(request, "user"):
+        raise ConfigurationError(
+            "The dashboard cannot identify the user. Install django.contrib.auth and its AuthenticationMiddleware."
+        )
+    user, response = request.user, REFUSED
+    if not user.is_authenticated and not page:  # the page's script cannot use a login form
+        from django.contrib.auth.views import redirect_to_login  # fails unless the app is installed
+
+        return redirect_to_login(request.get_full_path(), _login_url())
+    may_operate = user.is_authenticated and user.has_perm("coord_contrib.operate_jobs")
+    if may_operate or (user.is_authenticated and user.has_perm("coord_contrib.view_dashboard")):
+        environ, name = {**request.META, "PATH_INFO": f"/{page}"}, user_in(str(user.get_username()) or True)
+        response = _mount().respond(environ, request.read, name, may_operate=may_operate)
+    return HttpResponse(response.body, status=response.status, headers=dict(response.headers))
+
+
+def _login_url() -> Any:
+    """Return LOGIN_URL, or the admin's login page if the project has no other."""
+    if settings.LOGIN_URL == global_settings.LOGIN_URL and not is_valid_path(settings.LOGIN_URL):
+        try:
+            return reverse("admin:login")
+        except NoReverseMatch:
+            pass
+    return settings.LOGIN_URL
+
+
+# `Mount` has its own CSRF check, which also protects projects that lack Django's middleware. An action waits for a job,
+# and must not keep a transaction open meanwhile.
+_view = csrf_exempt(transaction.non_atomic_requests(_dashboard))
+
+app_name = "coord"
+urlpatterns = [re_path(r"^$", _view, name="dashboard"), re_path(r"^(?P<page>action|\w+\.json)$", _view)]

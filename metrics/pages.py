@@ -1,0 +1,137 @@
+"""Serves the dashboard's page and its data, for the `metrics=` port and for the mounted dashboard.
+
+This module does not import prometheus_client, which reads its settings on import.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
+from functools import cache
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+from urllib.parse import parse_qs, quote
+
+from coord.errors import Unavailable
+
+WsgiApp = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
+AsgiApp = Callable[
+    [
+        MutableMapping[str, Any],
+        Callable[[], Awaitable[MutableMapping[str, Any]]],
+        Callable[[MutableMapping[str, Any]], Awaitable[None]],
+    ],
+    Awaitable[None],
+]
+
+
+class Health(Protocol):
+    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
+
+    def alive(self) -> str: ...
+    def ready(self) -> str: ...
+    def leads(self) -> str: ...
+    def report(self) -> str: ...
+    def _jobs_report(self) -> str: ...
+    def _job_report(self, name: str, tracebacks: bool) -> str | None: ...
+
+
+class Response(NamedTuple):
+    status: int
+    headers: list[tuple[str, str]]
+    body: bytes
+
+
+def answer_page(health: Health, environ: Mapping[str, Any], *, tracebacks: bool) -> Response | None:
+    """Return the response to a GET request for the page or its data, or None for any other path."""
+    path, mount = environ.get("PATH_INFO", ""), environ.get("SCRIPT_NAME", "").rpartition("/")[2]
+    if not path and mount:
+        # The location is relative, because a proxy may have removed a prefix.
+        location = f"./{quote(mount, encoding='latin-1', errors='replace')}/"
+        return text_response(308, "Add a trailing slash to the URL.", ("Location", location))
+    if path in ("", "/"):
+        page, policy = _page()
+        headers = ("Content-Security-Policy", policy), ("X-Frame-Options", "SAMEORIGIN")
+        return _response(200, "text/html; charset=utf-8", page, *headers)
+    if path == "/report.json":
+        return json_response(200, health.report())
+    if path == "/jobs.json":
+        return json_response(200, health._jobs_report())
+    if path != "/job.json":
+        return None
+    names = parse_qs(environ.get("QUERY_STRING", "")).get("name", [])
+    if len(names) != 1:
+        return message(400, "The job's name is missing or repeated. Request job.json?name=NAME.")
+    try:
+        job = health._job_report(names[0], tracebacks)
+    except Unavailable as error:
+        return message(503, str(error))
+    return message(404, f"There is no job {names[0]!r:.300}.") if job is None else json_response(200, job)
+
+
+def message(status: int, text: str, *headers: tuple[str, str]) -> Response:
+    return json_response(status, json.dumps({"message": text}), *headers)
+
+
+def json_response(status: int, text: str, *headers: tuple[str, str]) -> Response:
+    return _response(status, "application/json", text.encode(), *headers)
+
+
+def text_response(status: int, text: str, *headers: tuple[str, str]) -> Response:
+    return _response(status, "text/plain; charset=utf-8", f"{text}\n".encode(), *headers)
+
+
+def _response(status: int, kind: str, body: bytes, *headers: tuple[str, str]) -> Response:
+    always = [("Content-Type", kind), ("Content-Length", str(len(body))), ("Cache-Control", "no-store")]
+    return Response(status, [*always, ("X-Content-Type-Options", "nosniff"), *headers], body)
+
+
+@cache
+def _page() -> tuple[bytes, str]:
+    """Return the status page and its Content-Security-Policy.
+
+    The policy identifies the page's script by its hash, and allows no other script. Requests may go only to this
+    server.
+    """
+    page = Path(__file__).with_name("status.html").read_bytes()
+    script = re.search(rb"<script>(.*?)</script>", page, re.DOTALL)
+    assert script is not None
+    digest = base64.b64encode(hashlib.sha256(script[1]).digest()).decode()
+    loaded = f"script-src 'sha256-{digest}'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'"
+    return page, f"default-src 'none'; {loaded}; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
+
+
+def send_wsgi(response: Response, environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+    # Copy the headers, because middleware may append to the list.
+    start_response(f"{response.status} {HTTPStatus(response.status).phrase}", list(response.headers))
+    return [b"" if environ["REQUEST_METHOD"] == "HEAD" else response.body]
+
+
+async def send_asgi(response: Response, scope: Any, send: Any) -> None:
+    headers = [(name.lower().encode(), value.encode()) for name, value in response.headers]
+    await send({"type": "http.response.start", "status": response.status, "headers": headers})
+    await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else response.body})
+
+
+def environment_of(scope: Any) -> dict[str, Any]:
+    """Convert an ASGI scope to a WSGI environment, with only the keys that coord uses."""
+    if scope["type"] != "http":
+        raise ValueError(f"This application only serves HTTP, but the ASGI scope type is {scope['type']}.")
+    environ: dict[str, Any] = {}
+    for name, value in scope["headers"]:
+        key, text = f"HTTP_{name.decode('latin-1').upper().replace('-', '_')}", value.decode("latin-1")
+        environ[key] = f"{environ[key]},{text}" if key in environ else text  # HTTP/2 sends each cookie separately
+    # `root_path` may start with a proxy's prefix, which only some servers and frameworks add to `path`.
+    prefix = root = scope.get("root_path", "").rstrip("/")
+    while prefix and not f"{scope['path']}/".startswith(f"{prefix}/"):
+        prefix = "".join(prefix[1:].partition("/")[1:])
+    return environ | {
+        "REQUEST_METHOD": scope["method"],
+        "SCRIPT_NAME": root.encode(errors="replace").decode("latin-1"),
+        "PATH_INFO": scope["path"].removeprefix(prefix),
+        "QUERY_STRING": scope.get("query_string", b"").decode("latin-1"),
+    }

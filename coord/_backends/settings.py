@@ -19,6 +19,7 @@ from coord._consensus.security.keys import Keys, with_allowed
 from coord._platform import variables
 from coord._platform.paths import expand_path
 from coord._platform.strings import decode_settings, split_list, unquote
+from coord._platform.time_text import parse_duration
 from coord._platform.variables import BOOLEANS, COUNTS, SWITCHES, TEXTS, name_of
 from coord.errors import ConfigurationError
 from coord.options import Options
@@ -27,8 +28,13 @@ from coord.peer_list import DnsName
 _IN_FILE = sorted((*TEXTS, *SWITCHES, *COUNTS, "peers", "options"))
 _SETTABLE = {*_IN_FILE, "secret"}
 _OPTION_DEFAULTS = {field.name: field.default for field in fields(Options)}
-#: One item of COORD_OPTIONS. White space and commas separate items, except around "=" and within brackets.
-_OPTION = re.compile(r"[^\s,=]*\s*=\s*(?:[\[(][^\])]*[\])]|[^\s,])*|[^\s,]+")
+_FLOATS = {name for name, default in _OPTION_DEFAULTS.items() if type(default) is float}
+_DURATIONS = _FLOATS - {"clock_drift"} | {"election_timeout"}
+#: The white space between a number and its unit.
+_BEFORE_UNIT = r"(?<=\d)\s+(?=[a-zA-Z]+\b(?!\s*=))"
+#: One item of COORD_OPTIONS. White space and commas separate items, except around "=", within brackets or quotes, and
+#: before a unit.
+_OPTION = re.compile(rf"""[^\s,=]*\s*=\s*(?:"[^"=]*"|'[^'=]*')?(?:[\[(][^\])]*[\])]|[^\s,]|{_BEFORE_UNIT})*|[^\s,]+""")
 #: The login of a URL, from the colon before the password. An abstract socket, ipc://@NAME, has none.
 _LOGIN = re.compile(r"(?<!ipc)(://[^:/@\s]*:)(?!PASSWORD@)\S*@")
 _PASSWORD_OPTION = re.compile(r"(password=)\S+", re.I)
@@ -185,12 +191,24 @@ def merge(found: Mapping[str, Any], sources: Mapping[str, str], options: Options
             valid = ", ".join(sorted(_OPTION_DEFAULTS))
             raise ConfigurationError(f"{where}Unknown option {name!r}. Valid options: {valid}")
     try:
-        options = replace(options or Options(), **changes)
+        options = replace(options or Options(), **{name: _in_seconds(name, changes[name]) for name in changes})
     except OverflowError as error:
         raise ConfigurationError(f"{where}an option is out of range: {error}") from error
     except ConfigurationError as error:
         raise ConfigurationError(f"{where}{error}") from None
     return Settings(**{**found, "options": options, "sources": sources})
+
+
+def _in_seconds(name: str, value: Any) -> Any:
+    """Convert the strings in the value of an option that is a duration. Other values are returned as is."""
+    if name not in _DURATIONS:
+        return value
+    try:
+        if isinstance(value, list):
+            return [parse_duration(part) if isinstance(part, str) else part for part in value]
+        return parse_duration(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise ConfigurationError(f"{name}={value!r:.100}: {error}") from None
 
 
 def _read_variables(environment: Mapping[str, str]) -> dict[str, Any]:
@@ -227,7 +245,7 @@ def _parse_option(text: str, default: object) -> object:
     if isinstance(default, tuple):
         items = split_list(text[1:-1] if text[:1] + text[-1:] in ("[]", "()") else text)
         # The only option that is an empty tuple by default is a list of strings.
-        return [_parse_number(item) if default else unquote(item) for item in items]
+        return [_parse_number(unquote(item)) if default else unquote(item) for item in items]
     return _parse_number(text)
 
 

@@ -57,7 +57,9 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--callers", type=_callers, default=16, metavar="N", help="number of concurrent callers; default: 16"
     )
-    parser.add_argument("--seconds", type=_positive, default=5.0, metavar="SECONDS", help="how long to run; default: 5")
+    parser.add_argument(
+        "--seconds", type=_run_seconds, default=5.0, metavar="DURATION", help="how long to run; default: 5"
+    )
     parser.add_argument(
         "--rate",
         type=_positive,
@@ -76,7 +78,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "--max-p99",
         type=seconds,
         default=_MAX_P99_SECONDS,
-        metavar="SECONDS",
+        metavar="DURATION",
         help=f"fail if the p99 latency is higher than this; default: {_MAX_P99_SECONDS:g}",
     )
     add_node_arguments(parser)
@@ -229,6 +231,12 @@ def _callers(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= _CALLERS_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_CALLERS_MAX}")
     return int(text)
+
+
+def _run_seconds(text: str) -> float:
+    if not 0 < (value := seconds(text)) <= 1e6:
+        raise argparse.ArgumentTypeError(f"the value must be greater than 0 and at most 1000000 s, got {text}")
+    return value
 
 
 def _positive(text: str) -> float:

@@ -39,7 +39,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "--if-revision", type=int, metavar="N", help="write only if the key is at revision N; 0 means it must not exist"
     )
     parser.add_argument(
-        "--ttl", type=seconds, metavar="SECONDS", help="expire the key after at least this many seconds"
+        "--ttl", type=seconds, metavar="DURATION", help="expire the key after at least this time, such as 5m"
     )
     add_timeout(parser)
     add_node_arguments(parser)
@@ -65,7 +65,7 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     parser.add_argument("--exact", action="store_true", help="treat PREFIX as an exact key")
     parser.add_argument("--changes-only", action="store_true", help="print only changes, not the current state")
-    parser.add_argument("--timeout", type=seconds, metavar="SECONDS", help="stop after this many seconds")
+    parser.add_argument("--timeout", type=seconds, metavar="DURATION", help="stop after this time, such as 5m")
     add_node_arguments(parser)
     parser.set_defaults(func=watch)
 

@@ -12,6 +12,7 @@ from coord._backends.control.errors import USAGE, CommandError
 from coord._backends.stores import is_postgres_url
 from coord._platform import variables
 from coord._platform.paths import expand_path
+from coord._platform.time_text import parse_duration
 from coord.errors import Unsupported
 from coord.transports.address import Address
 
@@ -70,15 +71,18 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, several: bool = False
 
 def add_timeout(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--timeout", type=seconds, default=10.0, metavar="SECONDS", help="how long to wait for the group; default: 10"
+        "--timeout", type=seconds, default=10.0, metavar="DURATION", help="how long to wait for the group; default: 10"
     )
 
 
 def seconds(text: str) -> float:
-    """Parse a duration in seconds. Intended for the `type` parameter of `add_argument`."""
-    value = float(text)
+    """Return the seconds in a duration. Intended for the `type` parameter of `add_argument`."""
+    try:
+        value = parse_duration(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
     if not 0 <= value < 1e9:
-        raise ValueError(text)
+        raise argparse.ArgumentTypeError(f"{text!r} is out of range. Use 0 to 31 years, such as 90, 5m or 2d")
     return value
 
 

@@ -58,7 +58,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add_arguments(parser)
     add_database_arguments(parser, group=False)
     parser.add_argument(
-        "--seconds", type=seconds, default=5.0, metavar="SECONDS", help="how long to measure the clock; default: 5"
+        "--seconds", type=seconds, default=5.0, metavar="DURATION", help="how long to measure the clock; default: 5"
     )
     parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
     parser.set_defaults(func=doctor)

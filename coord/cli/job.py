@@ -9,7 +9,6 @@ import argparse
 import getpass
 import math
 import os
-import re
 import socket
 from collections.abc import Callable
 from datetime import datetime
@@ -23,14 +22,12 @@ from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.triggers import trigger
 from coord._platform.strings import printable
+from coord._platform.time_text import parse_time
 from coord.cli import job_output
 from coord.cli.control import add_node_arguments, seconds
 from coord.cli.job_store import job_store_of
 from coord.cli.output import print_json
 from coord.cli.subparsers import Subparsers
-
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-_PART = r"(\d+(?:\.\d+)?)([smhd])"
 
 _Action = Callable[[JobStore, argparse.Namespace], int]
 
@@ -51,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
     add("show", _show, "show a job's workers and recent attempts, with their tracebacks")
     parser = add("pause", _pause, "prevent new runs", "A run in progress continues. The pause survives deployments.")
     parser.add_argument(
-        "--for", dest="duration", type=duration, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
+        "--for", dest="duration", type=seconds, metavar="DURATION", help="such as 90s, 1h30m or 2d; default: no end"
     )
     parser.add_argument("--reason", default="", metavar="TEXT", help="shown by coord job show and the status page")
     add(
@@ -65,13 +62,13 @@ def add_parser(subparsers: Subparsers) -> None:
     )
     parser.add_argument(
         "--due",
-        type=time,
+        type=_time,
         metavar="TIME",
         help="a past due time, such as '2026-12-20 02:00' in the schedule's time zone; default: the latest",
     )
     parser.add_argument("--again", action="store_true", help="repeat a completed run")
     parser.add_argument(
-        "--timeout", type=seconds, default=math.inf, metavar="SECONDS", help="how long to wait; default: forever"
+        "--timeout", type=seconds, default=math.inf, metavar="DURATION", help="how long to wait; default: forever"
     )
     add(
         "cancel",
@@ -82,16 +79,11 @@ def add_parser(subparsers: Subparsers) -> None:
     add("remove", _remove, "delete the schedule, records and pause of a job that is no longer in the code")
 
 
-def duration(text: str) -> float:
-    """Parse seconds, or a duration with units. argparse shows this function's name in its error."""
-    if not re.fullmatch(f"({_PART})+", text):
-        return seconds(text)
-    return sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PART, text))
-
-
-def time(text: str) -> datetime:
-    """Parse a time in ISO 8601. argparse shows this function's name in its error."""
-    return datetime.fromisoformat(re.sub("Z$", "+00:00", text))  # Python 3.10 does not accept "Z"
+def _time(text: str) -> datetime:
+    try:
+        return parse_time(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _perform(action: _Action, args: argparse.Namespace) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -13,7 +12,7 @@ from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
-from coord.cli.output import RED, YELLOW, table
+from coord.cli.output import RED, YELLOW, table, zoned_time
 from coord.errors import ConfigurationError
 
 #: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
@@ -35,7 +34,7 @@ def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[
 def job_table(jobs: dict[str, JobStatus]) -> list[str]:
     rows = []
     for name, job in jobs.items():
-        last = next(([_result(one), _local(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
+        last = next(([_result(one), zoned_time(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
         schedule = ["-", "-"] if job.schedule is None else [_next_due(job.schedule, job.state), str(len(job.workers))]
         rows.append([name, job.state, *last, *schedule])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS"
@@ -46,9 +45,9 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     yield f"job:       {name}"
     yield f"state:     {job.state}"
     if (run := job.summary) is not None and run.state == RUNNING and not run.key:
-        yield f"running:   in {run.by} since {_local(run.began)}, without a record"
+        yield f"running:   in {run.by} since {zoned_time(run.began)}, without a record"
     if (pause := job.pause) is not None:
-        yield f"paused:    by {pause.by}, from {_local(pause.since)} until {pause_end(pause)}"
+        yield f"paused:    by {pause.by}, from {zoned_time(pause.since)} until {pause_end(pause)}"
         yield from [f"reason:    {pause.reason}"] if pause.reason else []
         yield from [f"resumed:   by {pause.resumed_by}"] if pause.resumed_by else []
     if (schedule := job.schedule) is not None:
@@ -57,7 +56,7 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
         yield f"next:      {_next_due(schedule, job.state)}"
         yield f"workers:   {', '.join(job.workers) or 'none'}"
     if job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
-        yield f"retry:     not before {_local(retry_at)}, if the period and its attempts have not run out"
+        yield f"retry:     not before {zoned_time(retry_at)}, if the period and its attempts have not run out"
     failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
     for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
         yield ""
@@ -67,12 +66,12 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
 def attempt_lines(attempt: Attempt) -> Iterator[str]:
     yield f"{attempt.key}, attempt {attempt.number}: {_result(attempt)}" + (attempt.error and f": {attempt.error}")
     asked = attempt.triggered_by and f", triggered by {attempt.triggered_by}"
-    yield f"  worker {attempt.worker}, started {_local(attempt.began)}, duration {_took(attempt)}{asked}"
+    yield f"  worker {attempt.worker}, started {zoned_time(attempt.began)}, duration {_took(attempt)}{asked}"
     yield from (f"  {line}" for line in attempt.traceback.splitlines())
 
 
 def pause_end(pause: Pause) -> str:
-    return "it is resumed" if pause.ends is None else _local(pause.ends)
+    return "it is resumed" if pause.ends is None else zoned_time(pause.ends)
 
 
 def _next_due(schedule: ScheduleSummary, state: str) -> str:
@@ -81,8 +80,8 @@ def _next_due(schedule: ScheduleSummary, state: str) -> str:
     # The stored due time advances only when a run succeeds.
     if state in (RUNNING, "failing"):
         with suppress(ConfigurationError):  # this machine may lack the time zone
-            return _local(Timetable(schedule.when, schedule.tz).after(timestamp()) or schedule.next)
-    return _local(schedule.next)
+            return zoned_time(Timetable(schedule.when, schedule.tz).after(timestamp()) or schedule.next)
+    return zoned_time(schedule.next)
 
 
 def _result(attempt: Attempt) -> str:
@@ -92,7 +91,3 @@ def _result(attempt: Attempt) -> str:
 def _took(attempt: Attempt) -> str:
     ended = timestamp() if attempt.state == RUNNING else attempt.ended
     return "-" if ended is None else f"{max(0.0, ended - attempt.began):.1f}s"
-
-
-def _local(seconds: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(seconds))

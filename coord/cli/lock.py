@@ -59,12 +59,12 @@ def add_parser(subparsers: Subparsers) -> None:
         "--priority", type=int, default=0, metavar="N", help="higher priorities get the lock first; default: 0"
     )
     waiting = parser.add_mutually_exclusive_group()
-    waiting.add_argument("--timeout", type=seconds, metavar="SECONDS", help="how long to wait; default: forever")
+    waiting.add_argument("--timeout", type=seconds, metavar="DURATION", help="how long to wait; default: forever")
     waiting.add_argument("--no-wait", action="store_true", help="fail if the lock is not available immediately")
     parser.add_argument(
         "--lock-delay",
         type=seconds,
-        metavar="SECONDS",
+        metavar="DURATION",
         help="how long the lock stays unavailable after its holder fails, from 0 to 60; default: the session TTL",
     )
     add_grace(parser)

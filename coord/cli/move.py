@@ -52,7 +52,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "--without-registers", action="store_true", help="move the group without its registers and decisions"
     )
     parser.add_argument(
-        "--wait", type=seconds, default=300.0, metavar="SECONDS", help="how long to wait for held locks; default: 300"
+        "--wait", type=seconds, default=300.0, metavar="DURATION", help="how long to wait for held locks; default: 300"
     )
     add_timeout(parser)
     add_node_arguments(parser)

@@ -79,7 +79,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "--retry",
         type=seconds,
         default=RETRY_SECONDS,
-        metavar="SECONDS",
+        metavar="DURATION",
         help=f"time between a failure and the next attempt; default: {RETRY_SECONDS:g}",
     )
     parser.add_argument(

@@ -17,7 +17,7 @@ from coord._consensus.wire.timetable import SCHEDULES, period_key
 from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
 from coord.cli.control import data_dir_of
 from coord.cli.job_store import ControlStore
-from coord.cli.output import complain, local_time, print_json, table
+from coord.cli.output import complain, local_time, print_json, table, zoned_time
 from coord.cli.reading import reader_of
 
 #: Record fields that only `coord job` reports.
@@ -109,4 +109,4 @@ def _run_row(run: JobSummary) -> list[str]:
 
 def _schedule_row(schedule: ScheduleSummary) -> list[str]:
     overdue = f"{schedule.overdue:.0f}s" if schedule.overdue > LATE_SECONDS else "-"
-    return [schedule.name, str(schedule.when), schedule.tz, local_time(schedule.next), overdue]
+    return [schedule.name, str(schedule.when), schedule.tz, zoned_time(schedule.next), overdue]

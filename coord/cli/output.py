@@ -66,6 +66,11 @@ def local_time(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
+def zoned_time(seconds: float) -> str:
+    """Like `local_time`, but name the zone, so that `--due` does not read the time in the schedule's zone."""
+    return f"{local_time(seconds)} {time.localtime(seconds).tm_zone}"
+
+
 def table(
     header: Sequence[str],
     rows: Sequence[Sequence[str]],

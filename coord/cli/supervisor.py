@@ -62,7 +62,7 @@ def add_grace(parser: argparse.ArgumentParser) -> None:
         "--term-grace",
         type=seconds,
         default=_GRACE_SECONDS,
-        metavar="SECONDS",
+        metavar="DURATION",
         help=f"time between SIGTERM and SIGKILL, limited by the remaining lease; default: {_GRACE_SECONDS:g}",
     )
 

@@ -20,7 +20,7 @@ from coord.cli import job_output
 )
 def test_the_next_due_time_and_the_retry(monkeypatch, state, tz, shown):
     monkeypatch.setattr(job_output, "timestamp", lambda: 1037.0)
-    monkeypatch.setattr(job_output, "_local", "at {:.0f}".format)
+    monkeypatch.setattr(job_output, "zoned_time", "at {:.0f}".format)
     record = {"state": "failed", "tries": 1, "by": "a", "began": 1030.0, "ended": 1031.0, "retry": 60.0}
     job = JobStatus(state, ScheduleSummary("j", 10, tz, 1020, 17, 0), attempts=attempts_in("coord/once/j/k", record))
     text = "\n".join(job_output.job_lines("j", job))

@@ -49,7 +49,7 @@ def test_two_dashes_can_be_a_value() -> None:
         ("lock run nightly rm -- -rf", "unexpected argument 'rm' before '--'"),
         ("run-if-leader rm -- -rf", "unexpected argument 'rm' before '--'"),
         ("once run job -- nice true", "an argument is missing before '--'"),
-        ("get key --timeout=--", "invalid seconds value: '--'"),
+        ("get key --timeout=--", "'--' is not a duration"),
         ("-d a get key", "'-d' must come after the command"),
         ("snapshot restore file -d '' --name a --peers a=ipc://a", "DIR is empty"),
         ("get key \x1b[2J", "unrecognized arguments: \\x1b[2J"),

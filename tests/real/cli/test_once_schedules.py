@@ -47,12 +47,13 @@ def test_schedules_are_listed_by_a_running_and_a_stopped_member(workdir):
             assert parsed("once", "ls", entry["name"], *at) == [entry]
         assert "SCHEDULE" not in output("once", "ls", "plain", *at)
 
-    first, second = (time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(one["next"])) for one in (report, never))
+    first, second = (time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(one["next"])) for one in (report, never))
+    width = max(len(first), len(second))
     assert text.splitlines()[3:] == [
         "",
-        "SCHEDULE      WHEN        TZ             NEXT                 OVERDUE",
-        f"report        0 2 29 2 *  Europe/Berlin  {first}  -",
-        f"report/never  315360000   UTC            {second}  -",
+        f"SCHEDULE      WHEN        TZ             {'NEXT':{width}}  OVERDUE",
+        f"report        0 2 29 2 *  Europe/Berlin  {first:{width}}  -",
+        f"report/never  315360000   UTC            {second:{width}}  -",
     ]
     stopped = run("once", "ls", *at)
     assert (stopped.returncode, stopped.stdout) == (0, text)

@@ -28,9 +28,9 @@ def add_database_arguments(parser: argparse.ArgumentParser, *, group: bool = Tru
         parser.set_defaults(group_needs_database=True)
 
 
-def database_of(args: argparse.Namespace) -> Settings | None:
-    """Return the settings of the selected group in PostgreSQL, or None if the command is to use a member."""
-    flags = argparse.Namespace(
+def client_flags(args: argparse.Namespace) -> argparse.Namespace:
+    """Convert the flags of `add_database_arguments` to those that `client_settings` reads."""
+    return argparse.Namespace(
         endpoints=args.database,
         data_dir=args.data_dir,
         control=getattr(args, "control", None),
@@ -38,6 +38,11 @@ def database_of(args: argparse.Namespace) -> Settings | None:
         remote_key=None,
         remote_allowed=None,
     )
+
+
+def database_of(args: argparse.Namespace) -> Settings | None:
+    """Return the settings of the selected group in PostgreSQL, or None if the command is to use a member."""
+    flags = client_flags(args)
     if is_postgres_url(endpoints_of(flags)):
         return client_settings(flags)
     if args.database is not None:
@@ -59,15 +64,16 @@ def open_database(settings: Settings, *, may_install: bool = False) -> Database:
     with loading("PostgreSQL"):
         from coord._backends.postgres.address import parse
         from coord._backends.postgres.direct import Database
+        from coord._backends.postgres.login import SchemaMissing
 
     address = parse(str(settings.endpoints))
     try:
         return Database(address, settings.group, may_install=may_install)
+    except SchemaMissing:
+        raise NoSchema(
+            f"{address.shown} has no schema coord. The first process that connects creates it. Check the URL."
+        ) from None
     except Unavailable as error:
-        if "the schema coord is missing" in str(error):
-            raise NoSchema(
-                f"{address.shown} has no schema coord. The first process that connects creates it. Check the URL."
-            ) from None
         raise Unavailable(f"Cannot connect to {address.shown}: {error}. Check the URL and the server.") from None
 
 

@@ -56,7 +56,7 @@ class Connection:
         if self._is_closed:
             login.connection.close()
             return
-        self._open, self.listens, self.has_recovered = login
+        self._open, self.listens, self.has_recovered = login.connection, login.listens, login.has_recovered
         self.refusal, self.server = None, f"{self._open.info.host}:{self._open.info.port}"
         try:
             self._fd = os.dup(self._open.pgconn.socket)

@@ -1,4 +1,4 @@
-"""Opens connections and runs the login's queries, each with a deadline.
+"""Opens connections and runs blocking queries, each with a deadline.
 
 psycopg's blocking calls have no deadline for a query. They also block all greenlets if gevent patches the process after
 psycopg was imported, as in a preloading gunicorn. So this module drives libpq itself.
@@ -17,6 +17,8 @@ from typing import Any
 import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
+
+from coord._backends.postgres.sql import Result
 
 
 def each_server(parameters: dict[str, str]) -> Iterator[dict[str, str]]:
@@ -43,10 +45,10 @@ def each_address(server: dict[str, str]) -> list[dict[str, str]]:
 
 
 class Dialed:
-    """A connection during its login. Its methods raise psycopg.Error, and wait at most `seconds` for each response."""
+    """A blocking connection. Its methods raise psycopg.Error, and wait at most `seconds` for each response."""
 
     def __init__(self, parameters: dict[str, str], seconds: float) -> None:
-        self.parameters, self._seconds, self._pid = parameters, seconds, os.getpid()
+        self.parameters, self.seconds, self._pid = parameters, seconds, os.getpid()
         self._raw = raw = pq.PGconn.connect_start(make_conninfo("", **parameters).encode())
         try:
             status: int = pq.PollingStatus.WRITING
@@ -63,9 +65,9 @@ class Dialed:
         self.connection.autocommit = True
         self.connection.prepare_threshold = None  # a transaction pooler may not support prepared statements
 
-    def run(self, query: str) -> list[bytes | None]:
-        """Run statements, and return the first row of the last result in text format."""
-        raw, row = self._raw, list[bytes | None]()
+    def run(self, query: str) -> list[Result]:
+        """Run statements, and return the first row of each SELECT. After an error, close the connection."""
+        raw, rows = self._raw, list[Result]()
         raw.send_query(query.encode())
         while raw.flush():
             self._await(select.POLLIN | select.POLLOUT)
@@ -75,10 +77,11 @@ class Dialed:
                 self._await(select.POLLIN)
                 raw.consume_input()
             if (result := raw.get_result()) is None:
-                return row
+                return rows
             if result.status == pq.ExecStatus.FATAL_ERROR:
                 raise psycopg.errors.error_from_result(result)
-            row = [result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)]
+            if result.status == pq.ExecStatus.TUPLES_OK:
+                rows.append([result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)])
 
     def is_notified_within(self, seconds: float) -> bool:
         deadline = time.monotonic() + seconds
@@ -94,8 +97,8 @@ class Dialed:
             self._raw.finish()
 
     def _await(self, events: int) -> None:
-        if not self._is_ready(events, self._seconds):
-            raise psycopg.OperationalError(f"{self._raw.host.decode()} did not respond within {self._seconds:g} s")
+        if not self._is_ready(events, self.seconds):
+            raise psycopg.OperationalError(f"{self._raw.host.decode()} did not respond within {self.seconds:g} s")
 
     def _is_ready(self, events: int, seconds: float) -> bool:
         poll = select.poll()

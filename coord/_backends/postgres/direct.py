@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import json
 from typing import Any
 
 import psycopg
-from psycopg.rows import dict_row
 
 from coord._backends.postgres import sql
 from coord._backends.postgres.address import Address
@@ -21,6 +19,8 @@ from coord.options import Options
 
 #: A concurrent snapshot can delete the rows that follow the previous one, but not this many times in a row.
 _LOAD_ATTEMPTS = 5
+#: How long a statement waits for a lock. The server has `connect_timeout` more to respond.
+_LOCK_SECONDS = 10
 
 _FACTS = """SELECT current_setting('server_version') AS version, current_setting('fsync')::boolean AS fsync,
     current_setting('max_connections')::int AS max_connections,
@@ -30,30 +30,28 @@ _FACTS = """SELECT current_setting('server_version') AS version, current_setting
 
 
 class Database:
-    """One connection. Its methods raise Unavailable if a statement fails or waits too long for a lock."""
+    """One connection. Its methods raise Unavailable if a statement fails or the server stops responding."""
 
     def __init__(self, address: Address, group: str, *, may_install: bool = False) -> None:
         """Connect. Raises the errors of `log_in`."""
         self.address, self.group, self.literal = address, group, sql.literal(group)
         self.login = log_in(address, may_install)
+        self.login.dialed.seconds += _LOCK_SECONDS
 
     def close(self) -> None:
         self.login.connection.close()
 
     def run(self, statements: str) -> list[sql.Result]:
         """Run `statements`, and return the first row of each SELECT."""
-        with self._translating_errors():
-            cursor = self.login.connection.execute(f"SET LOCAL lock_timeout = '10s';{statements}".encode())
-            results: list[sql.Result] = []
-            while cursor.nextset():
-                if (result := cursor.pgresult) is not None and result.nfields:
-                    results.append([result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)])
-            return results
+        try:
+            return self.login.dialed.run(f"SET LOCAL lock_timeout = '{_LOCK_SECONDS}s';{statements}")
+        except psycopg.Error as error:
+            raise Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.") from None
 
     def facts(self) -> dict[str, Any]:
         """Return the server's settings, its Unix time, and the size of the tables of all groups."""
-        with self._translating_errors():
-            return self.login.connection.cursor(row_factory=dict_row).execute(_FACTS.encode()).fetchall()[0]
+        [[facts]] = self.run(f"SELECT row_to_json(facts) FROM ({_FACTS}) facts")
+        return dict(json.loads(facts or b""))
 
     def load(self, state: LogState | None = None) -> tuple[LogState, bool]:
         """Return the group's current state, and `Page.is_intact`. The state is empty if the group has no rows.
@@ -86,10 +84,3 @@ class Database:
 
     def _ask(self, request: Read | Fetch) -> Page | Fetched:
         return sql.response(request, self.run(sql.statements(self.literal, request)))
-
-    @contextmanager
-    def _translating_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except psycopg.Error as error:
-            raise Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.") from None

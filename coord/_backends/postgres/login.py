@@ -46,12 +46,20 @@ _PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
     FROM unnest(ARRAY['coord.log', 'coord.snapshot']) t, unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) p"""
 
 
+class SchemaMissing(Unavailable):
+    """The login works, but the database has no schema coord."""
+
+
 class Login(NamedTuple):
     """See `coord._backends.postgres.link.Link` for the fields."""
 
-    connection: psycopg.Connection[Any]
+    dialed: Dialed
     listens: bool
     has_recovered: bool
+
+    @property
+    def connection(self) -> psycopg.Connection[Any]:
+        return self.dialed.connection
 
 
 def log_in(address: Address, may_install: bool) -> Login:
@@ -65,7 +73,7 @@ def log_in(address: Address, may_install: bool) -> Login:
         role = dialed.connection.pgconn.user.decode(errors="replace")
         try:
             has_recovered = _check(dialed, address, may_install)
-            login = Login(dialed.connection, _receives_notifications(dialed), has_recovered)
+            login = Login(dialed, _receives_notifications(dialed), has_recovered)
         except psycopg.Error as error:
             failure = _failure(address, role, error)
         else:
@@ -136,7 +144,9 @@ def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
     if release < schema.OLDEST_SERVER:
         raise ConfigurationError(f"{address.shown} runs PostgreSQL {release}. Use {schema.OLDEST_SERVER} or later.")
     if not is_installed and not may_install:
-        raise Unavailable("the schema coord is missing. Restore it, or restart the application to start an empty group")
+        raise SchemaMissing(
+            "the schema coord is missing. Restore it, or restart the application to start an empty group"
+        )
     # A new group would collide with the restored rows, and grant locks that are still held.
     if not is_installed and is_restoring:
         raise Unavailable("pg_restore is running, and may be about to restore the schema coord")
@@ -156,7 +166,7 @@ def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
 
 def _numbers(dialed: Dialed, query: str) -> list[int]:
     """Return a row of integers and booleans."""
-    return [int(value == b"t" if value in (b"t", b"f") else value or 0) for value in dialed.run(query)]
+    return [int(value == b"t" if value in (b"t", b"f") else value or 0) for value in dialed.run(query)[0]]
 
 
 def _receives_notifications(dialed: Dialed) -> bool:

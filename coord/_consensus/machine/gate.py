@@ -1,8 +1,8 @@
 """The lock gate, which makes a new or recovered elastic group wait before it grants locks. Requires protocol version 3.
 
 A new or recovered group may replace a group whose lock holders are still running. It therefore closes the gate: it
-queues lock requests but grants none until the old leases have expired. A limit on TTLs bounds this wait for the next
-group.
+queues lock requests but grants none until the old leases have expired. A limit on session TTLs bounds this wait for the
+next group.
 
 The wait is measured in cluster time, which never runs faster than real time, so a leader change can only prolong it.
 `coord._member.epoch` chooses its length, and `coord._consensus.machine.gate_commands` changes the gate.
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 
 class Gate(NamedTuple):
-    #: The `session_ttl` of the latest leader, in nanoseconds; 0: TTLs have no limit.
+    #: The `session_ttl` of the latest leader, in nanoseconds; 0: session TTLs have no limit.
     ttl_max: int = 0
     #: Cluster time from which a tick opens the gate; 0: it is open.
     opens_at: int = 0

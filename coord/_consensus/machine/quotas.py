@@ -19,6 +19,9 @@ from coord._consensus.machine.shared_state import SharedState
 #: the sessions of members. The request to end a session is deleted together with that session, and the keys of jobs
 #: have a separate quota.
 FREEING_VERSION = 3
+#: From this protocol version on, an elastic group limits only the TTLs of sessions. That suffices for the lock gate,
+#: because a hold is valid only while its session's lease is.
+LONG_HOLDS_VERSION = 5
 #: The largest value of a request to end a session that is exempt from the limits. `Cluster.end_session` writes True.
 _ENDING_VALUE_BYTES_MAX = 8
 #: The quota for jobs is this multiple of the application's quota. One job can use half of it, which allows as many
@@ -51,7 +54,7 @@ def lock_refusal(state: SharedState, session: SessionRecord, command: Command) -
         refusal := _ttl_refusal(state, replies.SESSION_TTL, session.ttl)
     ):
         return refusal
-    if command[0] in (commands.ACQUIRE_FOR, commands.RENEW_HOLD):
+    if state.protocol < LONG_HOLDS_VERSION and command[0] in (commands.ACQUIRE_FOR, commands.RENEW_HOLD):
         return _ttl_refusal(state, replies.HOLD_TTL, command[-1])
     return None
 

@@ -32,6 +32,7 @@ CONFLICT = 4
 OWNED_BY_OTHER = 5
 #: (QUOTA, name, limit): the command would leave the state over `limit`, the field `name` of Limits. No effect.
 #: With the name SESSION_TTL or HOLD_TTL, the TTL exceeds `limit` nanoseconds, the maximum in an elastic group.
+#: HOLD_TTL occurs only before protocol version 5.
 QUOTA = 6
 SESSION_TTL, HOLD_TTL = "session_ttl", "hold_ttl"
 #: (SESSION_ID_IN_USE,): another process chose the same session ID. Retry with a new ID.

@@ -35,6 +35,7 @@ features: dict[str, int] = {
     "revocation": 4,
     "paused jobs": 4,
     "referrals": 5,
+    "long holds": 5,
 }
 
 

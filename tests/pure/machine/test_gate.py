@@ -12,6 +12,7 @@ from coord._consensus.machine.gate import NO_GATE, Gate
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import DamagedState, read_state
 from coord._consensus.machine.values import pack
+from coord._consensus.wire.version import features
 from coord._member.epoch import CLOCK_SKEW, gate_command
 from coord._platform import logs
 from machine.test_lock_commands import EPOCH, A, B, C, Locks
@@ -88,8 +89,24 @@ def test_a_session_from_before_the_limit_gets_no_lock():
     assert locks.machine.locks.names() == []
 
 
-def test_longer_ttls_are_refused_on_every_path():
+def test_from_protocol_5_only_the_ttls_of_sessions_are_limited():
     locks = group(EPOCH)
+    assert open_session(locks, TTL + 1)[0] == replies.OK
+    locks.apply(commands.limit_ttl(TTL))
+    locks.machine.protocol = features["long holds"]
+    assert locks.ask(CLIENT, ttl=1)[1] == (replies.QUOTA, replies.SESSION_TTL, TTL)
+    refusal = locks.reply(commands.open_session(CLIENT + 1, "worker~2", 1, TTL + 1))
+    assert refusal == (replies.QUOTA, replies.SESSION_TTL, TTL)
+    request = locks.hold(A, ttl=6 * TTL)
+    assert locks.machine.next_due() == locks.now + 6 * TTL
+    assert locks.reply(commands.renew_hold(*locks.sender(A), "l", request, 9 * TTL))[0] == replies.OK
+    assert locks.machine.next_due() == locks.now + 9 * TTL
+
+
+@pytest.mark.parametrize("protocol", range(3, features["long holds"]))
+def test_before_protocol_5_longer_ttls_are_refused_on_every_path(protocol):
+    locks = group(EPOCH)
+    locks.machine.protocol = protocol
     locks.apply(commands.limit_ttl(TTL))
     assert open_session(locks, TTL + 1) == (replies.QUOTA, replies.SESSION_TTL, TTL)
     assert open_session(locks, TTL)[0] == replies.OK

@@ -7,9 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 import coord
-from coord._consensus.machine import commands
+from coord._consensus.machine import commands, quotas
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
+from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._platform import logs
 from coord.testing import Group
@@ -92,7 +93,22 @@ def test_changes_of_leader_do_not_shorten_the_wait(group, node):
         assert WAIT - 2 < group.now - start < WAIT + 15
 
 
-def test_a_long_ttl_is_refused_and_the_hold_stays(group):
+def test_a_long_hold_lasts_for_its_ttl_but_not_beyond_the_sessions_lease(group):
+    propose(group, commands.limit_ttl(10 * NANOSECONDS))
+    node = group.followers()[0]
+    hold = node.lock("a", ttl=60).acquire()
+    group.run(50)
+    hold.renew(600)
+    group.run(50)
+    assert 0 < hold.remaining() < 10
+    for other in set(group.names) - {node.name}:
+        group.kill(other)
+    group.run(10)
+    assert not hold.held()
+
+
+def test_an_older_protocol_refuses_a_long_ttl_and_the_hold_stays(group, monkeypatch):
+    monkeypatch.setattr(quotas, "LONG_HOLDS_VERSION", NEWEST + 1)
     propose(group, commands.limit_ttl(10 * NANOSECONDS))
     node, refusal = group.followers()[0], "ttl is longer than the members' session_ttl of 10 s.*Use ttl=10 or less"
     with pytest.raises(coord.QuotaExceeded, match=refusal):
@@ -109,5 +125,4 @@ def test_a_leader_without_voters_removes_the_limit(group):
     propose(group, commands.limit_ttl(10 * NANOSECONDS))
     group.kill(group.leader())
     group.run(10)
-    with group.leader().lock("a", ttl=60) as hold:
-        assert hold.held()
+    assert caller_of(group.leader()).running_loop().engine.machine.locks.gate.ttl_max == 0

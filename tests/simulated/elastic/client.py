@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from coord._client.lease import HoldLease
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
@@ -22,7 +23,7 @@ class Client:
     """Starts with the addresses that DNS lists now, and learns later ones from the members. It asks for the lock once,
     and never releases it."""
 
-    def __init__(self, sim: ElasticSimulation, options: Options) -> None:
+    def __init__(self, sim: ElasticSimulation, options: Options, ttl: float | None = None) -> None:
         self._sim, self.name = sim, f"client{len(sim.clients)}"
         sim.clients[self.name] = self
         rng = stream(sim.seed, self.name)
@@ -40,6 +41,7 @@ class Client:
             now=sim.now,
         )
         self.request = LockRequest(LOCK, notify=self._notified, lost=lambda request, reason: None)
+        self.request.own_lease = None if ttl is None else HoldLease(ttl, sim.now, options)
         self._remote.requests.acquire(self.request)
         self._iterate()
 

@@ -478,6 +478,20 @@ def long_session(run: Run) -> Results:
     _form(sim)
     client = Client(sim, replace(run.options, session_ttl=300.0))
     sim.wait_for(lambda: client.request.outcome or client.is_rejected, "a response to the client")
+    return _replace_all_pods(sim)
+
+
+def long_hold(run: Run) -> Results:
+    """A client holds the lock with a long `ttl`, and all pods are replaced. No two holds may overlap."""
+    sim = run.sim()
+    _form(sim)
+    client = Client(sim, run.options, ttl=3600.0)
+    sim.wait_for(lambda: client.request.outcome, "a response to the client")
+    sim.checkers.require(sim.checkers.holders() == [client], "the long hold was refused")
+    return _replace_all_pods(sim)
+
+
+def _replace_all_pods(sim: ElasticSimulation) -> Results:
     for pod in sim.running():
         sim.kill_pod(pod)
     sim.deploy(3)
@@ -580,6 +594,7 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
         recreate,
         late_bootstrap,
         long_session,
+        long_hold,
         at_rest,
         chaos,
     )

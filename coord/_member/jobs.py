@@ -93,7 +93,7 @@ def job_summaries(replica: JobMember, now: float) -> list[JobSummary]:
     If thousands of records are new, as after a start, reading them takes several calls. Until then, the result is based
     on the previous scan, and is empty at first. `now` is a Unix timestamp.
     """
-    runs, holders = replica.job_index.latest_runs(), _holders(replica)
+    runs, holders = replica.job_index.latest_runs(), job_holders(replica)
     jobs: list[JobSummary | None] = []
     for run in runs:
         job: JobSummary | None = run.summary
@@ -104,7 +104,7 @@ def job_summaries(replica: JobMember, now: float) -> list[JobSummary]:
     return list(filter(None, [*(job_state(name, None, holder, now) for name, holder in holders.items()), *jobs]))
 
 
-def _holders(replica: JobMember) -> dict[str, JobHolder]:
+def job_holders(replica: JobMember) -> dict[str, JobHolder]:
     now = replica.group_time()
     return {
         lock.name.removeprefix(LOCK): JobHolder(

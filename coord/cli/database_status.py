@@ -2,54 +2,44 @@
 
 from __future__ import annotations
 
-import argparse
-import sys
-import time
-from collections.abc import Generator, Iterator
-from contextlib import closing, suppress
+from collections.abc import Generator
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from coord._backends.control.errors import OK, CommandError
+from coord._backends.control.errors import CommandError
 from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord.cli.database import no_group, open_database
-from coord.cli.output import RED, YELLOW, Canvas, complain, print_json, printable, style, table
+from coord.cli.output import RED, YELLOW, printable, style, table
+from coord.cli.problems import problem_lines
+from coord.cli.store_status import Summary
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
 
-Summary = dict[str, Any]
 
-
-def status(args: argparse.Namespace, settings: Settings) -> int:
-    summaries = _summaries(settings)
-    with closing(summaries):
-        first = next(summaries)
-        if isinstance(first, Exception):
-            raise first
-        if not args.watch:
-            _print(first, args.output)
-            return OK
-        with suppress(KeyboardInterrupt):
-            _watch(first, summaries, args)
-    return OK
-
-
-def _summaries(settings: Settings) -> Generator[Summary | Exception, None, None]:
+def summaries(settings: Settings) -> Generator[Summary | Exception, None, None]:
     """Yield the current summary, or the reason why there is none. Reconnects after an error."""
     while True:
         try:
             with closing(open_database(settings)) as database:
                 state, is_intact = database.load()
                 while state.last.position:
-                    yield summarize(database, state, is_intact)
+                    yield _with_problems(summarize(database, state, is_intact), state)
                     state, is_intact = database.load(state)
                 raise CommandError(no_group(database))
         except (CoordError, CommandError) as error:
             yield error
+
+
+def _with_problems(summary: Summary, state: LogState) -> Summary:
+    from coord._backends.postgres.monitoring import stored_problems  # needs the driver
+
+    live = {session["owner"] for session in summary["sessions"] if _state_of(session) == "live"}
+    return summary | stored_problems(summary["group"], state.machine, summary["idle_s"], live)
 
 
 def summarize(database: Database, state: LogState, is_intact: bool) -> Summary:
@@ -91,13 +81,14 @@ def notices(summary: Summary) -> list[str]:
     return []
 
 
-def _lines(summary: Summary) -> list[str]:
+def lines(summary: Summary) -> list[str]:
     rows = [
         [row["owner"], row["session"], f"{row['ttl']:g}s", f"{row['silent_s']:.1f}s", _state_of(row)]
         for row in summary["sessions"]
     ]
     header, numbers = ("OWNER", "SESSION", "TTL", "SILENT", "STATE"), frozenset(("TTL", "SILENT"))
     return [
+        *problem_lines(summary),
         printable(
             f"group {summary['group']}  in {summary['database']}  index {summary['applied_index']}  "
             f"keys {summary['keys']}  last write {summary['idle_s']:.0f} s ago"
@@ -109,29 +100,3 @@ def _lines(summary: Summary) -> list[str]:
 
 def _state_of(session: dict[str, Any]) -> str:
     return "overdue" if session["silent_s"] > session["ttl"] else "live"
-
-
-def _print(summary: Summary, form: str) -> None:
-    if form == "json":
-        print_json(summary)
-    else:
-        print("\n".join(_lines(summary)), flush=True)
-
-
-def _watch(latest: Summary | Exception, summaries: Iterator[Summary | Exception], args: argparse.Namespace) -> None:
-    canvas, was_failing = Canvas(sys.stdout), False
-    draws = canvas.live and args.output == "table"
-    try:
-        while True:
-            if draws:
-                lines = _lines(latest) if isinstance(latest, dict) else [style(printable(f"{latest} (retrying)"), RED)]
-                canvas.draw([*lines, "", f"every {args.interval:g} s until Ctrl-C"])
-            elif isinstance(latest, dict):
-                _print(latest, args.output)
-            elif not was_failing:
-                complain(f"{latest} (retrying)")
-            time.sleep(args.interval)
-            was_failing, latest = not isinstance(latest, dict), next(summaries)
-    finally:
-        if draws:
-            canvas.finish()

@@ -16,10 +16,13 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError
+from coord._backends.stores import store_of
 from coord._platform.clock import clock
-from coord.cli.control import add_node_arguments, addresses_of, seconds
-from coord.cli.database import add_database_arguments, database_of
+from coord.cli.control import add_node_arguments, addresses_of, client_settings, endpoints_of, seconds
+from coord.cli.database import add_database_arguments, client_flags, database_of
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
+from coord.cli.problems import PROBLEM_SECONDS, problem_lines
+from coord.cli.store_status import show
 from coord.cli.subparsers import Subparsers
 from coord.transports.address import Address
 
@@ -38,9 +41,10 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "status",
         help="show the status of the group",
-        description="Print one line per member. A node knows only its own term, applied index and state hash, so "
+        description="Print the group's problems, such as failing jobs, and then one line per member. "
+        "A node knows only its own term, applied index and state hash, so "
         "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
-        "PostgreSQL, print one line per session instead.",
+        "PostgreSQL, print one line per session instead. For etcd, print only the problems and the revision.",
         epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 5 a node timed out",
     )
     add_node_arguments(parser, several=True)
@@ -62,15 +66,21 @@ def _interval(text: str) -> float:
 
 
 def status(args: argparse.Namespace) -> int:
+    flags = client_flags(args)
+    if (store := store_of(endpoints_of(flags))) is not None and store[0] == "etcd":
+        from coord.cli import etcd_status  # loads the client
+
+        return show(args, etcd_status.summaries(client_settings(flags)), etcd_status.lines)
     if (settings := database_of(args)) is not None:
         from coord.cli import database_status  # loads the state machine
 
-        return database_status.status(args, settings)
+        return show(args, database_status.summaries(settings), database_status.lines)
     pollers = [StatusPoller(address) for address in addresses_of(args.data_dir or [], args.control or [])]
     poll_all(pollers, clock() + _REPLY_SECONDS)
     problems = [each.problem for each in pollers if each.problem is not None]
     if len(problems) == len(pollers):
         raise problems[0]
+    _add_problems(pollers, PROBLEM_SECONDS)
     if args.watch:
         try:
             _watch(pollers, args)
@@ -89,7 +99,7 @@ class StatusPoller:
         self.reply: Reply | None = None
         #: Why there is no reply.
         self.problem: CommandError | None = None
-        self._address = address
+        self.address = address
         self._client: ControlClient | None = None
 
     @property
@@ -101,7 +111,7 @@ class StatusPoller:
         """Send a request unless one is in flight. Each request reconnects, because the node may have restarted."""
         if self._client is None:
             try:
-                self._client = ControlClient(self._address)
+                self._client = ControlClient(self.address)
                 self._client.begin("status")
             except CommandError as error:
                 self._settle(None, error)
@@ -118,9 +128,7 @@ class StatusPoller:
     def time_out(self) -> None:
         """Record that the node did not respond in time. The response may still arrive."""
         self.reply = None
-        self.problem = CommandError(
-            f"the node at {self._address.text} is not responding; it may be overloaded", TIMEOUT
-        )
+        self.problem = CommandError(f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT)
 
     def fileno(self) -> int:
         assert self._client is not None
@@ -152,6 +160,28 @@ def poll_all(pollers: Sequence[StatusPoller], deadline: float) -> None:
         raise CommandError(f"The nodes are in different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE)
 
 
+def _add_problems(pollers: Sequence[StatusPoller], timeout: float) -> None:
+    """Add the group's problems to each reply, according to the best informed node. Older releases cannot list them."""
+    replies = {each.address: each.reply for each in pollers if each.reply is not None and not each.reply.get("spare")}
+    able = [address for address, reply in replies.items() if "problems" in reply.get("operations", ())]
+    if not able:
+        return
+    best = max(able, key=lambda address: _rank(replies[address]))
+    try:
+        with ControlClient(best) as client:
+            found = client.call("problems", timeout)
+    except CommandError as error:
+        problem = {"kind": "unreachable", "name": replies[best]["group"], "text": str(error)}
+        found = {"problems": [problem], "problem_count": 1}
+    for reply in replies.values():
+        reply.update(found)
+
+
+def _rank(reply: Reply) -> tuple[int, bool]:
+    # The node with the highest term knows the newest leader, and the leader knows most about the other members.
+    return reply["term"], reply["role"] == "leader"
+
+
 def _watch(pollers: Sequence[StatusPoller], args: argparse.Namespace) -> None:
     """Show the status until Ctrl-C. Unresponsive nodes are retried while the other nodes' responses are shown."""
     canvas = Canvas(sys.stdout)
@@ -176,6 +206,7 @@ def _watch(pollers: Sequence[StatusPoller], args: argparse.Namespace) -> None:
                     print(end="" if args.output == "json" else "\n", flush=True)
             time.sleep(max(0.0, due - clock()))
             poll_all(pollers, clock() + args.interval)
+            _add_problems(pollers, min(args.interval, PROBLEM_SECONDS))
     finally:
         if draws:
             canvas.finish()
@@ -194,12 +225,12 @@ def _lines(replies: Sequence[Reply]) -> list[str]:
     waiting = [printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")]
     if all(reply.get("spare") for reply in replies):
         return waiting
-    # The node with the highest term knows the newest leader, and the leader knows most about the other members.
-    best = max(replies, key=lambda reply: (reply["term"], reply["role"] == "leader"))
+    best = max(replies, key=_rank)
     quorum = "quorum yes" if best["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
     own = {reply["name"]: reply for reply in replies}
     rows = [_row(member, best, own.get(member["name"])) for member in best["members"]]
     return [
+        *problem_lines(best),
         f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
         *table(_HEADER, rows, _NUMBERS, _colour_of),
         *waiting,

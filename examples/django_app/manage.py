@@ -4,6 +4,7 @@ pip install django gunicorn
 gunicorn wsgi --workers 4    # with or without --preload
 curl http://127.0.0.1:8000/
 python manage.py coord job ls
+python manage.py createsuperuser    # then open http://127.0.0.1:8000/coord/
 python manage.py test
 """
 

@@ -1,7 +1,8 @@
-"""One view, which returns the result of the last run, whichever worker ran it."""
+"""One view, which returns the result of the last run, whichever worker ran it, and coord's dashboard."""
 
+from django.contrib import admin
 from django.http import JsonResponse
-from django.urls import path
+from django.urls import include, path
 
 from coord.contrib.django import here
 
@@ -10,4 +11,8 @@ def last_run(request):
     return JsonResponse(here.config.get("sessions/cleared", {}))
 
 
-urlpatterns = [path("", last_run)]
+urlpatterns = [
+    path("", last_run),
+    path("admin/", admin.site.urls),  # for logging in, and for granting the dashboard's permissions
+    path("coord/", include("coord.contrib.django.urls")),
+]

@@ -75,6 +75,12 @@ def _status(request: ControlRequest) -> dict[str, Any]:
     return status
 
 
+@_operation("problems")
+def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
+    report = request.node.health()._overview(timeout)
+    return {"problems": report["problems"], "problem_count": report["problem_count"]}
+
+
 @_operation("settings", needs=MemberView)
 def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
     """Return the node's settings (excluding secrets), its release, and the members' supported protocol versions."""

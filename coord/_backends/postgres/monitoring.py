@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Container
+from functools import partial
 from typing import Any, cast
 
 from coord._backends.metric_readers import WorkerReader, with_state
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.state import TERM
+from coord._client.counters import Counters
 from coord._client.loop import Loop
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import Caller
-from coord._member.jobs import JobIndex
+from coord._features.dashboard.job_reader import JobReader
+from coord._features.dashboard.problems import find_problems
+from coord._member.jobs import JobIndex, job_holders
 from coord._member.report import state_report
 from coord._member.schedules import ScheduleIndex
 from coord._member.shards import ShardIndex
@@ -22,10 +29,26 @@ from coord.metrics.families import Sample, client_sample
 class _IndexedCopy:
     """Implements `coord._member.indexed_state.IndexedState`."""
 
-    def __init__(self, engine: PostgresEngine) -> None:
-        self.machine, self.group_time = engine.machine, engine.group_time
+    def __init__(self, machine: Machine, group_time: Callable[[], int]) -> None:
+        self.machine, self._group_time = machine, group_time
         self.job_index, self.schedule_index = JobIndex(self.machine.store), ScheduleIndex(self.machine.store)
         self.shard_index = ShardIndex(self.machine)
+
+    def group_time(self) -> int:
+        return self._group_time()
+
+
+def stored_problems(group: str, machine: Machine, idle: float, live: Container[str]) -> dict[str, Any]:
+    """Return the result of `find_problems` for a state that was loaded without a session.
+
+    `idle` is the seconds since the last write. `live` contains the owners whose sessions are not overdue. The others
+    remain in the state until a running process expires them.
+    """
+    copy = _IndexedCopy(machine, lambda: machine.time + int(idle * NANOSECONDS))
+    jobs = JobReader().read(machine.store, partial(job_holders, copy))
+    for job in jobs.values():
+        job.workers = [worker for worker in job.workers if worker in live]
+    return find_problems({"group": group, **state_report(copy, Counters())}, jobs)
 
 
 class PostgresHealth(Health):
@@ -47,7 +70,7 @@ class PostgresHealth(Health):
         if not engine.can_send:
             raise Unavailable(f"PostgreSQL is unavailable: {engine.problem}")
         if self._copy is None or self._copy.machine is not engine.machine:  # after a restart or a fork
-            self._copy = _IndexedCopy(engine)
+            self._copy = _IndexedCopy(engine.machine, engine.group_time)
         return {
             **state_report(self._copy, engine.counters),
             "node": self._caller.name,
@@ -66,7 +89,7 @@ class PostgresReader(WorkerReader):
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)
         self._engine = cast(PostgresEngine, loop.engine)
-        self._copy = _IndexedCopy(self._engine)
+        self._copy = _IndexedCopy(self._engine.machine, self._engine.group_time)
 
     def read(self) -> MetricsReading:
         return with_state(super().read(), self._copy, self._loop.wall_clock())

@@ -14,8 +14,11 @@ from coord._features.dashboard.job_rows import STATES, job_row, state_of
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.clock import clock
+from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
 from coord.errors import CoordError
+
+_log = Log("coord.dashboard")
 
 #: A listing is reused for at least this many seconds, and for this multiple of the CPU time that it took.
 _REUSE_SECONDS, _REUSE_FACTOR = 0.5, 10
@@ -80,6 +83,9 @@ class JobCache:
             self.listing, self._failure = listing, ""
         except CoordError as error:
             self._failure = str(error)
+        except Exception as error:
+            self._failure = f"The jobs cannot be read, because of a {type(error).__name__}. The log has the details."
+            _log.exception("The dashboard cannot read the jobs.")
         finally:
             reuse = max(_REUSE_SECONDS, _REUSE_FACTOR * (time.thread_time() - cpu_time))
             self._expires_at = clock() + (reuse if self._changed_at < started_at else 0.0)

@@ -120,7 +120,8 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     assert "the request had no effect" in error_line(3, "put", "k", "lost", "--timeout", "0.2", *trio.at(survivor))
     assert "does not know of a leader" in error_line(3, "leader", *trio.at(survivor))
     assert "It does not know of a leader" in error_line(4, "transfer", *trio.at(survivor))
-    assert "quorum NO" in output("status", *trio.at(survivor))
+    status = output("status", *trio.at(survivor))
+    assert status.startswith("quorum: ") and "quorum NO" in status
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
 

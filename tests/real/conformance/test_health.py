@@ -21,17 +21,14 @@ def test_a_running_coordinator_is_alive_and_ready(here, fork):
     assert health.alive() == ""
 
 
-def test_the_report_is_json(entry, here):
+def test_the_report_is_json(here):
     def current():
         report = json.loads(here.health().report())
-        return report if entry.is_etcd or not report["problem"] else None
+        return report if not report["problem"] else None
 
     report = until(current, "a report")
     assert report["group"] == here.group
-    if entry.is_etcd:
-        assert "etcd" in report["problem"] and report["age"] is None
-    else:
-        assert report["age"] >= 0 and report["applied_index"] > 0
+    assert report["age"] >= 0 and report["applied_index"] > 0
 
 
 @pytest.mark.not_on("single")

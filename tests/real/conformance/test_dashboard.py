@@ -1,0 +1,55 @@
+"""The mounted dashboard shows and operates jobs that another coordinator serves."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+from coord._features.dashboard import problems
+from mounting.viewer import Viewer, declare_failing_once
+from support.waiting import MAX_WAIT, until
+
+pytestmark = pytest.mark.not_on("aio")
+
+
+def test_a_failing_job_is_found_paused_and_run_again(entry, here, connect):
+    viewer, calls = Viewer.of(here), declare_failing_once(connect("celery"), "bills/send")
+    report = viewer.await_problems(("failing", "bills/send"))
+    assert "the disk is full" in report["problems"][0]["text"]
+    assert (report["backend"] == "members") != entry.is_external
+    assert "raise OSError" in viewer.get("job.json", name="bills/send")["attempts"][0]["traceback"]
+
+    until(lambda: viewer.act("pause", "bills/send", reason="audit", duration=3600).is_success)
+    pause = viewer.await_state("bills/send", "paused")["pause"]
+    assert (pause["by"], pause["reason"]) == ("ada", "audit")
+    until(lambda: viewer.act("resume", "bills/send").is_success)
+
+    viewer.run("bills/send")
+    assert [run["state"] for run in viewer.await_state("bills/send", "scheduled")["runs"]] == ["failed", "done"]
+    assert viewer.get("job.json", name="bills/send")["attempts"][0]["triggered_by"] == "ada"
+    assert viewer.run("bills/send")["completed"] and len(calls) == 2
+    viewer.await_problems()
+
+
+def test_only_waiting_for_a_lock_is_a_problem(here, connect, monkeypatch):
+    monkeypatch.setattr(problems, "LONG_WAIT_SECONDS", 0.0)
+    viewer, other = Viewer.of(here), connect("other")
+
+    def wait_for_lock():
+        with other.lock("printer/1", timeout=MAX_WAIT):
+            pass
+
+    def campaign():
+        with other.election("boss").lead(MAX_WAIT):
+            pass
+
+    waiters = [threading.Thread(target=wait_for_lock), threading.Thread(target=campaign)]
+    with here.lock("printer/1"), here.election("boss").lead(MAX_WAIT):
+        for waiter in waiters:
+            waiter.start()
+        until(lambda: [one["queue_count"] for one in viewer.get("report.json").get("elections", ())] == [1])
+        text = viewer.await_problems(("lock wait", "printer/1"))["problems"][0]["text"]
+        assert text.startswith("other has waited") and here.name in text
+    for waiter in waiters:
+        waiter.join()

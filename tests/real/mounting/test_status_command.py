@@ -1,0 +1,45 @@
+"""`coord status` prints the dashboard's problems first, on every backend."""
+
+# ruff: noqa: F811
+
+from __future__ import annotations
+
+import pytest
+
+import coord
+from cli.harness import output, parsed
+from coord._backends.control import operations
+from etcd.conftest import shared_etcd  # noqa: F401
+from frameworks.conftest import directory  # noqa: F401
+from mounting.viewer import Viewer, declare_failing_once
+from postgres.conftest import url  # noqa: F401
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+from transactions.conftest import postgres, postgres_template  # noqa: F401
+
+
+@pytest.mark.parametrize("backend", ["members", "etcd", "postgresql"])
+def test_the_problems_come_first(request, directory, backend):
+    if backend == "members":
+        flags, here = ("-d", str(directory)), coord.open(data_dir=directory, options=STEADY)
+    else:
+        address = (
+            request.getfixturevalue("shared_etcd").address if backend == "etcd" else request.getfixturevalue("url")
+        )
+        flags = "--endpoints", address, "--group", "shop"
+        here = coord.connect(address, group="shop", options=STEADY, timeout=MAX_WAIT)
+    with here:
+        until(lambda: output("status", *flags).startswith("group "), "a status without problems")
+        declare_failing_once(here, "bills")
+        report = Viewer.of(here).await_problems(("failing", "bills"))
+        assert report["backend"] == backend
+        until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the same list")
+        first, empty, group, *_ = output("status", *flags).splitlines()
+    assert (first, empty) == ("failing: bills: The last attempt failed: OSError('the disk is full')", "")
+    assert group.startswith("group ")
+
+
+def test_an_older_member_is_not_asked_for_problems(directory, monkeypatch):
+    monkeypatch.delitem(operations.OPERATIONS, "problems")
+    with coord.open(data_dir=directory, options=STEADY):
+        assert "problems" not in parsed("status", "-d", str(directory))

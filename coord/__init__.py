@@ -1,5 +1,19 @@
 """Locks, leader election and a replicated config map for Python processes, with no separate server to operate.
 
+    import coord
+
+    with coord.open(data_dir="data") as here:  # all processes that open this directory coordinate
+        with here.lock("migrations"):
+            here.config["schema"] = 2
+
+        @here.schedule("report", "0 2 * * *")  # runs in only one of the processes
+        def report():
+            print("schema", here.config["schema"])
+
+        here.wait(1)  # omit the timeout to run until the process is stopped
+
+See `help(coord.Coordinator)` for all features, `coord.from_env` for deployments, and `coord.aio` for asyncio.
+
 Importing starts no thread and opens no socket or file. It loads the whole library, so the process keeps working if the
 package is later replaced or becomes unreadable. Only the `coord` command loads less: it knows at startup what it needs.
 
@@ -19,7 +33,16 @@ if TYPE_CHECKING or (is_supported() and not is_command()):
     from coord.public import __all__ as __all__
 
     if not TYPE_CHECKING:  # a type checker would accept every name
-        __getattr__ = _old_paths.moved_module
+        from coord._features.guesses import package_hint as _package_hint
+
+        def __getattr__(name):
+            try:
+                return _old_paths.moved_module(name)
+            except AttributeError as error:
+                if hint := _package_hint(name, Coordinator):  # noqa: F405
+                    raise AttributeError(f"{error}. {hint}") from None
+                raise
+
 else:
     # A portable application may import coord on Windows and catch its errors, as long as it uses nothing else.
     from coord.errors import *  # noqa: F403

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Literal
 
 from coord._backends.client import ClientBackend, check_addresses
@@ -23,7 +24,7 @@ def connect(
     name: str | None = None,
     options: Options | None = None,
     cache: Sequence[str] = (),
-    timeout: float = 30.0,
+    timeout: float | timedelta = 30.0,
     keys: Keys | None = None,
     registry: Registry | None = None,
     metrics: int | str | None = None,

@@ -10,6 +10,7 @@ An invalid argument raises the standard `TypeError` or `ValueError`, as it would
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 
@@ -138,7 +139,7 @@ class QuotaExceeded(PermanentError):
     """The write was rejected because it would exceed a limit on the replicated state. It had no effect.
 
     The message names the limit. Delete unused data, or raise the limit to the same value on every member. A group with
-    `voters=` also rejects sessions and holds whose TTL is longer than its members' `session_ttl`.
+    `voters=` also rejects a client whose `session_ttl` is longer than its members'.
     """
 
 
@@ -265,11 +266,11 @@ class TransactionInDoubt(OutcomeUnknown):
 class RegisterUnknown(OutcomeUnknown):
     """A register write got no response. It may have taken effect or may still take effect, at most once."""
 
-    def __init__(self, *args: object, resolve: Callable[[float | None], Any] | None = None) -> None:
+    def __init__(self, *args: object, resolve: Callable[[float | timedelta | None], Any] | None = None) -> None:
         super().__init__(*args)
         self._resolve = resolve
 
-    def resolve(self, timeout: float | None = None) -> Any:
+    def resolve(self, timeout: float | timedelta | None = None) -> Any:
         """Wait for the outcome of the write. Return the original call's result, or raise its error.
 
         Raises RegisterUnknown if there is still no response. Raises a plain OutcomeUnknown if the outcome can no longer

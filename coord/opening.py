@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import Any, Literal
 
 from coord._backends.member_config import ALONE, MemberConfig
@@ -45,7 +46,7 @@ def open(
     on_fork: Literal["raise", "attach"] = "raise",
     mode: Literal["auto", "thread", "process"] = "auto",
     lazy: bool = False,
-    timeout: float = 30.0,
+    timeout: float | timedelta = 30.0,
     stop_on_sigterm: bool = False,
     process: str | None = None,
     serve: bool | None = None,
@@ -130,7 +131,7 @@ class Opened(Client):
         on_fork: Literal["raise", "attach"] = "raise",
         mode: Literal["auto", "thread", "process"] = "auto",
         lazy: bool = False,
-        timeout: float = 30.0,
+        timeout: float | timedelta = 30.0,
         stop_on_sigterm: bool = False,
         process: str | None = None,
         serve: bool | None = None,

@@ -1,15 +1,20 @@
 """The settings of a node or client, and their validation.
 
-Times are in seconds and sizes are in bytes. The members of a group should use the same settings, and a field's comment
-states when they must. A process's identity (name, addresses, directory and keys) is passed to `Node` instead.
+Times are in seconds, and may be passed as a `timedelta`. Sizes are in bytes. The members of a group should use the same
+settings, and a field's comment states when they must. A process's identity (name, addresses, directory and keys) is
+passed to `Node` instead.
 """
+
+# ruff: noqa: RUF009 (`_default` returns immutable values)
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass, fields, replace
-from typing import Literal
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from coord._durations import in_seconds
 from coord.errors import ConfigurationError
 
 #: Listed because `Options.__module__` is "coord", so tools would no longer find the class here.
@@ -36,6 +41,35 @@ VALUE_BYTES_MAX = MIB
 COMMAND_MARGIN_BYTES = 32 * KIB
 FRAME_MARGIN_BYTES = 64 * KIB
 _PATTERNS_MAX, _PATTERN_BYTES_MAX = 200, 255
+_DURATIONS = (
+    "heartbeat",
+    "election_timeout",
+    "session_ttl",
+    "session_grace",
+    "transaction_grace",
+    "default_timeout",
+    "disk_stall_timeout",
+)
+
+if TYPE_CHECKING:
+    _Stored = TypeVar("_Stored")
+    _Passed = TypeVar("_Passed")
+
+    class _Converted(Generic[_Stored, _Passed]):
+        """A field that is passed as one type and read as another. Type checkers infer that from a descriptor."""
+
+        def __get__(self, instance: object, owner: object) -> _Stored: ...
+        def __set__(self, instance: object, value: _Passed) -> None: ...
+
+    _Seconds = _Converted[float, float | timedelta]
+    _SecondsRange = _Converted[tuple[float, float], tuple[float | timedelta, float | timedelta]]
+else:
+    _Seconds, _SecondsRange = float, tuple[float, float]
+
+
+def _default(value: object) -> Any:
+    """Return `value`, in a form that type checkers accept as the default of a `_Converted` field."""
+    return value
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -50,26 +84,26 @@ class Options:
 
     #: Seconds between the leader's heartbeats. Default: 0.15. A lower value sends more messages, but does not detect
     #: failures sooner, because that depends on `election_timeout`.
-    heartbeat: float = 0.15
+    heartbeat: _Seconds = _default(0.15)
     #: The range of seconds that a follower waits without hearing from the leader before it starts an election. Default:
     #: (1.5, 3.0). Each timeout is chosen at random from this range, and must be at least 5 heartbeats. Lower values
     #: speed up failover, but pauses on a busy host may then depose a healthy leader. A leader whose process is stopped
     #: is distinguished from a busy one, and is replaced after a third of the minimum. Use the same value on all
     #: members.
-    election_timeout: tuple[float, float] = (1.5, 3.0)
+    election_timeout: _SecondsRange = _default((1.5, 3.0))
     #: Seconds after which an unresponsive process loses its locks, leaderships and ephemeral keys. Default: 10.
     #: Maximum: 300. For a member, it must be at least twice the maximum `election_timeout`, so that a leader change
     #: alone does not suspend sessions. Add 2 s to allow for a pause. A client may use a shorter TTL for faster
     #: failover.
-    session_ttl: float = 10.0
+    session_ttl: _Seconds = _default(10.0)
     #: Seconds for which a suspended session waits for an unresponsive group before it is abandoned. Default: 45. Its
     #: locks do not count as held during this time. 0 abandons the session as soon as the lease expires.
-    session_grace: float = 45.0
+    session_grace: _Seconds = _default(45.0)
     #: Seconds that recovery waits before it takes over a two-phase commit whose transaction coordinator still has a
     #: session. Default: 30. A lower value is equally safe, but aborts more slow transactions.
-    transaction_grace: float = 30.0
+    transaction_grace: _Seconds = _default(30.0)
     #: Seconds that a call waits when its `timeout` is None. Default: 10.
-    default_timeout: float = 10.0
+    default_timeout: _Seconds = _default(10.0)
     #: Whether the leader may serve linearizable reads from its lease, without contacting a quorum. Default: False. True
     #: relies on `clock_drift` being accurate. Use the same value on all members.
     lease_reads: bool = False
@@ -77,7 +111,7 @@ class Options:
     #: clocks need not be synchronized.
     clock_drift: float = 0.01
     #: Seconds of disk stall after which a leader transfers leadership and a follower stops campaigning. Default: 1.5.
-    disk_stall_timeout: float = 1.5
+    disk_stall_timeout: _Seconds = _default(1.5)
 
     # Leader preference.
 
@@ -292,6 +326,8 @@ def _patterns(value: object) -> tuple[str, ...]:
 
 def _number(name: str, value: object, like: object, shown: str) -> float:
     low, high = _RANGES[name]
+    if name in _DURATIONS:
+        value = in_seconds(value, name)
     if isinstance(like, int):
         if not isinstance(value, int) or isinstance(value, bool):
             raise ConfigurationError(f"{shown}: expected a whole number from {low} to {high}, got {_kind(value)}")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
 from coord._features.calls.config_writes import Entry
@@ -10,7 +12,9 @@ from coord._features.config_map import ABSENT, ConfigMap, Transaction
 from coord._features.coordinator import Coordinator
 from coord._features.election import Election
 from coord._features.fencing.guard import FenceGuard
+from coord._features.guesses import OldModule
 from coord._features.hold import Hold
+from coord._features.jobs.once import Job
 from coord._features.jobs.records import JobRun
 from coord._features.leadership import Leader, Leadership, Observation
 from coord._features.lock import Holder, Lock, LockInfo, WaiterInfo
@@ -99,6 +103,7 @@ __all__ = [
     "Hold",
     "Holder",
     "IdentityError",
+    "Job",
     "JobRun",
     "Keys",
     "Leader",
@@ -155,3 +160,4 @@ __all__ = [
 ]
 
 publish("coord", exported_by(__name__).values())
+sys.modules[__name__].__class__ = OldModule

@@ -227,6 +227,21 @@ def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Sign
         return signature(lambda *arguments, **keywords: None)
 
 
+class _WithoutArguments(partial[Any]):
+    """Calls a function without arguments. As a `partial`, it keeps the function's name and kind."""
+
+    def __call__(self, /, *ignored: Any, **keywords: Any) -> Any:
+        return self.func()
+
+
+def ignoring_arguments(hook: Callable[..., object]) -> Callable[..., object]:
+    """Return a function that calls `hook`, and drops the arguments if `hook` cannot take any."""
+    declared = signature_of(hook)
+    if any(one.kind in _POSITIONAL for one in declared.parameters.values()) or _takes_other_positions(hook, declared):
+        return hook
+    return _WithoutArguments(hook)
+
+
 def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:
     """Return the position of each parameter that is listed in `names`, in declaration order.
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
+from coord._durations import in_seconds
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -33,18 +36,21 @@ def check_number(name: str, value: object, low: int, high: int) -> None:
         raise ConfigurationError(f"{name}={value!r} is invalid. Pass an integer from {low} to {high}.")
 
 
-def check_ttl(ttl: object) -> None:
-    """Validate the TTL of a lock or leadership."""
+def check_ttl(ttl: float | timedelta | None) -> float | None:
+    """Validate the TTL of a lock or leadership, and return it in seconds."""
+    ttl = in_seconds(ttl, "ttl")
     if ttl is not None and (not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9):
         raise ConfigurationError(
             f"ttl={ttl!r} is invalid. Pass None, or a number of seconds that is at least 0.1 and less than a billion."
         )
+    return ttl
 
 
-def timeout_seconds(timeout: object, default: float) -> float:
+def timeout_seconds(timeout: float | timedelta | None, default: float) -> float:
     """Validate a timeout and return it in seconds: infinity for -1, and `default` for None."""
     if timeout is None:
         return default
+    timeout = in_seconds(timeout)
     if not isinstance(timeout, int | float) or isinstance(timeout, bool) or not (timeout >= 0 or timeout == -1):
         raise ValueError(
             f"timeout={timeout!r} is invalid. Pass a non-negative number of seconds, -1 to wait forever, or None for "

@@ -7,6 +7,7 @@ them out.
 from __future__ import annotations
 
 import time
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from coord._consensus.machine.sessions import ending_key
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 _ENDING_SECONDS = 1200.0
 
 
-def end_session(caller: Caller, session: int, timeout: float | None) -> None:
+def end_session(caller: Caller, session: int, timeout: float | timedelta | None) -> None:
     """Implement `Cluster.end_session`. The `coord` command also uses it on PostgreSQL, which has no `cluster`."""
     ConfigMap(caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
 
@@ -47,7 +48,7 @@ class Cluster:
 
     # -- changing the members
 
-    def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
+    def add(self, name: str, address: str, *, learner: bool = False, timeout: float | timedelta | None = None) -> None:
         """Add a member that the existing members can reach at `address`. Blocks until the change is committed.
 
         Start the new member before or after this call. It must be a `coord.Node` with this name, an empty data
@@ -65,7 +66,7 @@ class Cluster:
         parse_peer(address, "address")
         self._change(ADD, name, address, learner, False, timeout)
 
-    def promote(self, name: str, *, timeout: float | None = None) -> None:
+    def promote(self, name: str, *, timeout: float | timedelta | None = None) -> None:
         """Promote a learner to a voter once it has caught up. Blocks until the change is committed.
 
         See `add` for errors.
@@ -73,7 +74,7 @@ class Cluster:
         _check(name)
         self._change(PROMOTE, name, "", False, False, timeout)
 
-    def demote(self, name: str, *, timeout: float | None = None) -> None:
+    def demote(self, name: str, *, timeout: float | timedelta | None = None) -> None:
         """Demote a voter to a learner until it is promoted again. Blocks until its vote no longer counts.
 
         A demoted leader transfers leadership. Raises MembershipError if fewer than three voters would remain, or if too
@@ -82,7 +83,7 @@ class Cluster:
         _check(name)
         self._change(DEMOTE, name, "", True, False, timeout)
 
-    def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
+    def remove(self, name: str, *, force: bool = False, timeout: float | timedelta | None = None) -> None:
         """Remove a member, and block until it is no longer part of the group.
 
         The member stops when it learns of its removal. A leader transfers leadership first. The data directory of a
@@ -94,7 +95,9 @@ class Cluster:
         _check(name)
         self._change(REMOVE, name, "", False, force, timeout)
 
-    def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
+    def replace(
+        self, name: str, address: str, *, force: bool = False, timeout: float | timedelta | None = None
+    ) -> None:
         """Replace a member that has lost its disk. The new member has the same name and an empty data directory.
 
         Blocks until the old member no longer counts. The new member votes once it has caught up. Until then, the group
@@ -106,7 +109,7 @@ class Cluster:
 
     # -- ending sessions
 
-    def end_session(self, session: int, *, timeout: float | None = None) -> None:
+    def end_session(self, session: int, *, timeout: float | timedelta | None = None) -> None:
         """Force the session of a live process to expire, for example because the process hangs while holding a lock.
 
         The group stops renewing the session, as if its owner were partitioned. The owner's locks therefore stop
@@ -128,7 +131,7 @@ class Cluster:
 
     # -- leadership
 
-    def history(self, timeout: float | None = None) -> list[LeaderChange]:
+    def history(self, timeout: float | timedelta | None = None) -> list[LeaderChange]:
         """Return the group's leader changes, oldest first.
 
         The history covers only the changes that are still in this member's log or memory.
@@ -141,7 +144,7 @@ class Cluster:
             for ago, term, leader, reason in self._view().history(timeout)
         ]
 
-    def transfer_leadership(self, to: str | None = None, timeout: float | None = None) -> None:
+    def transfer_leadership(self, to: str | None = None, timeout: float | timedelta | None = None) -> None:
         """Transfer leadership to member `to`, or to the best follower. Blocks until the transfer is complete.
 
         A member can call this only while it is the leader. A client sends the request to the leader.
@@ -160,11 +163,13 @@ class Cluster:
         self._caller.running_loop().check()
         return self._caller.view
 
-    def _change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+    def _change(
+        self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | timedelta | None
+    ) -> None:
         timeout = self._time_to_change(timeout)
         self._view().change(kind, name, address, learner, force, timeout)
 
-    def _time_to_change(self, timeout: float | None) -> float | None:
+    def _time_to_change(self, timeout: float | timedelta | None) -> float | None:
         """Return what is left of `timeout` once the coordinator has started. Raises Unavailable if it is 0."""
         self._caller.require_time(timeout)
         return self._caller.await_start(timeout)

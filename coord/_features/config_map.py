@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from concurrent.futures import Future
+from datetime import timedelta
 from types import MappingProxyType, TracebackType
 from typing import Any
 
@@ -16,6 +17,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.config_store import STRIDE, ConfigStore
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.config_writes import (
     Entry,
@@ -97,8 +99,8 @@ class ConfigMap(MutableMapping[str, Any]):
         default: Any = None,
         *,
         linearizable: bool = False,
-        timeout: float | None = None,
-        max_age: float | None = None,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> Any:
         """Return the value of `key`, or `default` if the key does not exist. By default the read may be slightly stale.
@@ -117,8 +119,8 @@ class ConfigMap(MutableMapping[str, Any]):
         key: str,
         *,
         linearizable: bool = False,
-        timeout: float | None = None,
-        max_age: float | None = None,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, with its value and revision, or None. See `get` for the arguments."""
@@ -127,7 +129,9 @@ class ConfigMap(MutableMapping[str, Any]):
             return None
         return entry_of(key, record, self._caller.view.group_time() if record.expires_at else 0)
 
-    def entries(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Entry]:
+    def entries(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+    ) -> list[Entry]:
         """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision.
 
         See `get` for `linearizable` and `timeout`.
@@ -142,13 +146,13 @@ class ConfigMap(MutableMapping[str, Any]):
         return found
 
     def keys(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
     ) -> list[str]:
         """Return the sorted keys that start with `prefix`. See `get` for `linearizable` and `timeout`."""
         return self._caller.config_as_of(linearizable, timeout).keys(check_prefix(prefix))
 
     def items(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
     ) -> list[tuple[str, Any]]:
         """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision.
 
@@ -160,7 +164,7 @@ class ConfigMap(MutableMapping[str, Any]):
         return found
 
     def values(  # type: ignore[override]
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
     ) -> list[Any]:
         """Return the values of the keys that start with `prefix`, sorted by key. See `items` for the arguments."""
         return [value for _, value in self.items(prefix, linearizable=linearizable, timeout=timeout)]
@@ -196,7 +200,13 @@ class ConfigMap(MutableMapping[str, Any]):
             raise KeyError(key)
 
     def put(
-        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+        self,
+        key: str,
+        value: Value,
+        *,
+        ephemeral: bool = False,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> int:
         """Set `key` to `value` and return the new revision.
 
@@ -214,8 +224,8 @@ class ConfigMap(MutableMapping[str, Any]):
         *,
         revision: int,
         ephemeral: bool = False,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> int:
         """Set `key` only if it is at `revision`, and return the new revision.
 
@@ -225,18 +235,20 @@ class ConfigMap(MutableMapping[str, Any]):
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._write(commands.put, arguments, timeout)[1]
 
-    def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
+    def delete(self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None) -> bool:
         """Delete `key` and return whether it existed. Raises Conflict if `revision` is set and does not match."""
         return bool(self._write(commands.delete, delete_arguments(key, revision), timeout)[2])
 
-    def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+    def delete_prefix(self, prefix: str, *, timeout: float | timedelta | None = None) -> int:
         """Atomically delete all keys that start with `prefix`, and return how many were deleted.
 
         Raises ValueError for an empty prefix. If more than 10,000 keys match, raises QuotaExceeded and deletes nothing.
         """
         return self._write(commands.delete_prefix, prefix_arguments(prefix), timeout)[2]
 
-    def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+    def renew(
+        self, key: str, ttl: float | timedelta, *, revision: int | None = None, timeout: float | timedelta | None = None
+    ) -> None:
         """Make `key` expire `ttl` seconds from now, which may extend or shorten its TTL.
 
         The value and revision do not change, and watches get no event. Raises Conflict if the key does not exist, is
@@ -245,7 +257,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
 
     def update(  # type: ignore[override]
-        self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None
+        self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | timedelta | None = None
     ) -> Any:
         """Atomically set `key` to `fn(value)` and return the new value. `fn` receives `default` if the key is absent.
 
@@ -290,7 +302,7 @@ class ConfigMap(MutableMapping[str, Any]):
             if update_lock is not None:
                 give_up(update_lock)
 
-    def transaction(self, *, timeout: float | None = None) -> Transaction:
+    def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""
         return Transaction(self, timeout)
 
@@ -338,7 +350,13 @@ class ConfigMap(MutableMapping[str, Any]):
     # -- writing, without waiting
 
     def put_async(
-        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+        self,
+        key: str,
+        value: Value,
+        *,
+        ephemeral: bool = False,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Future[int]:
         """Start a `put`, and return a future that resolves to the new revision. Calls from one thread apply in order.
 
@@ -356,14 +374,16 @@ class ConfigMap(MutableMapping[str, Any]):
         *,
         revision: int,
         ephemeral: bool = False,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Future[int]:
         """Start a `compare_and_set`, and return a future that resolves to the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
         return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
-    def delete_async(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> Future[bool]:
+    def delete_async(
+        self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None
+    ) -> Future[bool]:
         """Start a `delete`, and return a future that resolves to True if the key existed."""
         return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._existed)
 
@@ -376,7 +396,7 @@ class ConfigMap(MutableMapping[str, Any]):
         from_revision: int | None = None,
         initial: bool = True,
         conflate: bool = True,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         callback: Callable[[Event], object] | None = None,
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
@@ -403,7 +423,7 @@ class ConfigMap(MutableMapping[str, Any]):
             from_revision=from_revision,
             initial=initial,
             conflate=conflate,
-            timeout=timeout,
+            timeout=in_seconds(timeout),
             callback=callback,
             exact=exact,
             on_end=on_end,
@@ -411,7 +431,9 @@ class ConfigMap(MutableMapping[str, Any]):
 
     # -- internal
 
-    def _chunks(self, prefix: str, linearizable: bool, timeout: float | None) -> Iterator[list[tuple[str, Any]]]:
+    def _chunks(
+        self, prefix: str, linearizable: bool, timeout: float | timedelta | None
+    ) -> Iterator[list[tuple[str, Any]]]:
         """Yield the keys with `prefix` and their values in chunks, all at one revision.
 
         Decoding a million keys takes seconds, so the GIL is yielded between chunks.
@@ -452,7 +474,7 @@ class ConfigMap(MutableMapping[str, Any]):
             return None
 
     def _write(
-        self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | None
+        self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | timedelta | None
     ) -> tuple[int, int, int]:
         """Send a write, and return (OK, revision, keys changed)."""
         reply: tuple[int, int, int] = self._caller.write(maker, arguments, timeout)
@@ -466,7 +488,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
 
 def prepare_put(
-    caller: Caller, key: str, value: Value, ephemeral: bool, ttl: float | None
+    caller: Caller, key: str, value: Value, ephemeral: bool, ttl: float | timedelta | None
 ) -> tuple[str, bytes, bool, int]:
     """Return the arguments of a put command.
 
@@ -484,9 +506,9 @@ class Transaction:
     requirement on a key is not met, and LockLost or LeadershipLost if a required hold has ended.
     """
 
-    def __init__(self, config: ConfigMap, timeout: float | None) -> None:
+    def __init__(self, config: ConfigMap, timeout: float | timedelta | None) -> None:
         self._config = config
-        self._timeout = timeout
+        self._timeout = in_seconds(timeout)
         self._compares: list[Any] = []
         self._operations: dict[str, Any] = {}
         #: The revision of the changes, or None before the commit.
@@ -525,7 +547,7 @@ class Transaction:
         """
         self._require(requirement(hold))
 
-    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
+    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | timedelta | None = None) -> None:
         """Set `key`. See `ConfigMap.put` for the arguments."""
         arguments = prepare_put(self._config._caller, key, value, ephemeral, ttl)
         self._add(key, commands.put_operation(*arguments))

@@ -5,11 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
+from coord._durations import in_seconds
 from coord._features import election as elections
+from coord._features import guesses
 from coord._features import lock as locks
 from coord._features import register as registers
 from coord._features.backend import Backend
@@ -18,10 +21,10 @@ from coord._features.calls.status import Status
 from coord._features.checks import timeout_seconds
 from coord._features.cluster import Cluster
 from coord._features.config_map import ConfigMap
-from coord._features.election import Election
+from coord._features.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
-from coord._features.jobs.once import Job
+from coord._features.jobs.once import JobDecorator
 from coord._features.lock import Lock
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
@@ -29,6 +32,7 @@ from coord._features.recipes.party import Party
 from coord._features.recipes.shards.handle import Shards
 from coord._features.register import Decisions, Register
 from coord._features.session import Session
+from coord._features.signatures import Decorator
 from coord._features.transactions.registry import Transactions
 from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
@@ -43,6 +47,7 @@ T = TypeVar("T")
 CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
 
 
+@guesses.only_with
 class Coordinator:
     """A thread-safe handle on a group, and the base class of `coord.Node` and `coord.Client`.
 
@@ -72,6 +77,9 @@ class Coordinator:
         self.transactions = Transactions(caller)
         self._decisions = Decisions(caller)
 
+    if not TYPE_CHECKING:  # a type checker would accept every name
+        __getattr__ = guesses.coordinator_attribute
+
     @property
     def name(self) -> str:
         """The name that identifies this coordinator to other processes."""
@@ -91,12 +99,13 @@ class Coordinator:
         return self._caller.default_timeout
 
     @default_timeout.setter
-    def default_timeout(self, seconds: float) -> None:
+    def default_timeout(self, seconds: float | timedelta) -> None:
+        seconds = in_seconds(seconds, "default_timeout")
         if not _is_number(seconds) or seconds < 0:
             raise ValueError(f"default_timeout={seconds!r} is invalid. Pass a non-negative number of seconds.")
         self._caller.default_timeout = seconds
 
-    def start(self: CoordinatorT, timeout: float = 30.0) -> CoordinatorT:
+    def start(self: CoordinatorT, timeout: float | timedelta = 30.0) -> CoordinatorT:
         """Start the background thread and return this coordinator. Raises Unavailable after `timeout` seconds.
 
         A `Node` opens its data directory, recovers its state and starts listening. It does not wait for other members.
@@ -114,7 +123,7 @@ class Coordinator:
         backend_of(self).start(bounded_timeout(timeout))
         return self
 
-    def stop(self, timeout: float | None = None) -> None:
+    def stop(self, timeout: float | timedelta | None = None) -> None:
         """Finish the running work, end the session and close all connections. Idempotent.
 
         First, `stopping` is set for leader hooks and shard functions, and no more jobs start. A member that runs in
@@ -159,7 +168,7 @@ class Coordinator:
         """
         return backend_of(self).health()
 
-    def wait_ready(self, timeout: float | None = None) -> bool:
+    def wait_ready(self, timeout: float | timedelta | None = None) -> bool:
         """Block until this coordinator can use the group. Returns False if that takes longer than `timeout` seconds.
 
         The coordinator is ready when the group has a known leader, reads are up to date, and the group has not rejected
@@ -177,7 +186,7 @@ class Coordinator:
             return True
         return view.is_ready() and own.refusal is None
 
-    def wait(self, timeout: float | None = -1) -> bool:
+    def wait(self, timeout: float | timedelta | None = -1) -> bool:
         """Block until this coordinator has stopped.
 
         Returns True once another thread or a signal handler has called `stop`, and False if the coordinator is still
@@ -199,16 +208,16 @@ class Coordinator:
 
     @overload
     def transaction(
-        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | None = None
+        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | timedelta | None = None
     ) -> DistributedTransaction: ...
 
     @overload
     def transaction(
-        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | None = None
+        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | timedelta | None = None
     ) -> ThreePhaseTransaction: ...
 
     def transaction(
-        self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | None = None
+        self, *, protocol: str = "2pc", participants: Sequence[str] = (), timeout: float | timedelta | None = None
     ) -> DistributedTransaction | ThreePhaseTransaction:
         """Update databases and the config map atomically: `with here.transaction() as tx: tx.enlist(...)`.
 
@@ -229,7 +238,7 @@ class Coordinator:
         return DistributedTransaction(self._caller, self.config, self.transactions, timeout)
 
     def run_transaction(
-        self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | None = None
+        self, fn: Callable[[DistributedTransaction], T], attempts: int = 5, *, timeout: float | timedelta | None = None
     ) -> T:
         """Call `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.
 
@@ -260,7 +269,9 @@ class Coordinator:
         self._caller.require("registers")
         return Register(self._caller, name)
 
-    def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
+    def registers(
+        self, prefix: str = "", *, decisions: bool = False, timeout: float | timedelta | None = None
+    ) -> list[str]:
         """Return the sorted names of the registers that start with `prefix`. Set `decisions` to list decisions instead.
 
         The names are read from a majority in pages, so the result may or may not reflect concurrent writes.
@@ -268,7 +279,9 @@ class Coordinator:
         self._caller.require("registers")
         return registers.names(self._caller, prefix, decisions, timeout)
 
-    def decide(self, name: str, value: Any, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+    def decide(
+        self, name: str, value: Any, *, ttl: float | timedelta | None = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Propose `value`, and return the value decided for `name`. The first proposal wins.
 
         The call is idempotent, and raises the same errors as `Register`.
@@ -279,12 +292,12 @@ class Coordinator:
         self._caller.require("registers")
         return self._decisions.decide(name, value, timeout, ttl)
 
-    def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+    def decided(self, name: str, default: Any = None, *, timeout: float | timedelta | None = None) -> Any:
         """Return the value decided for `name`, or `default`, without proposing a value."""
         self._caller.require("registers")
         return self._decisions.decided(name, default, timeout)
 
-    def forget(self, name: str, *, timeout: float | None = None) -> bool:
+    def forget(self, name: str, *, timeout: float | timedelta | None = None) -> bool:
         """Remove a decision, and return whether it existed.
 
         Other processes may keep returning the cached value for a minute, so do not reuse the name until then.
@@ -301,11 +314,11 @@ class Coordinator:
         shared: bool = False,
         permits: int = 1,
         priority: int = 0,
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         reclaim: bool = False,
-        timeout: float | None = -1,
-        ttl: float | None = None,
+        timeout: float | timedelta | None = -1,
+        ttl: float | timedelta | None = None,
         cached: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`. No request is sent until `acquire` is called.
@@ -344,21 +357,56 @@ class Coordinator:
             cached=cached,
         )
 
+    @overload
     def locked(
         self,
         name: str | Callable[..., str],
         *,
-        timeout: float | None = -1,
+        timeout: float | timedelta | None = -1,
+        on_busy: Literal["wait", "raise"] = "wait",
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+    ) -> Decorator[NoReturn]: ...
+
+    @overload
+    def locked(
+        self,
+        name: str | Callable[..., str],
+        *,
+        timeout: float | timedelta | None = -1,
+        on_busy: Literal["wait", "skip", "raise"],
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+    ) -> Decorator[None]: ...
+
+    @guesses.usage('@here.locked("name")')
+    def locked(
+        self,
+        name: str | Callable[..., str],
+        *,
+        timeout: float | timedelta | None = -1,
         on_busy: Literal["wait", "skip", "raise"] = "wait",
         shared: bool = False,
         permits: int = 1,
         priority: int = 0,
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         reclaim: bool = False,
-        ttl: float | None = None,
+        ttl: float | timedelta | None = None,
         cached: bool = False,
-    ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+    ) -> Decorator[None]:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
         name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
@@ -384,20 +432,21 @@ class Coordinator:
             cached=cached,
         )
 
+    @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
     def once(
         self,
         name: str | Callable[..., str],
         *,
         key: str | Callable[[], str | None],
         on_busy: Literal["skip", "wait"] = "skip",
-        timeout: float | None = -1,
+        timeout: float | timedelta | None = -1,
         attempts: int | None = None,
-        retry: float = 60.0,
-        keep: float = 172_800.0,
-        time_limit: float | None = None,
-        lock_delay: float | None = None,
+        retry: float | timedelta = 60.0,
+        keep: float | timedelta = 172_800.0,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
-    ) -> Callable[[Callable[..., T]], Job[T]]:
+    ) -> JobDecorator:
         """Decorate a function as a job that runs once per period, no matter how many workers call it.
 
         A call runs the function unless the job has already completed for the period key. If a worker dies after doing
@@ -441,22 +490,23 @@ class Coordinator:
             fenced=fenced,
         )
 
+    @guesses.usage('@here.schedule("name", "0 2 * * *")')
     def schedule(
         self,
         name: str,
-        when: str | float,
+        when: str | float | timedelta,
         *,
-        tz: str = "UTC",
-        grace: float | None = None,
+        tz: str | tzinfo = "UTC",
+        grace: float | timedelta | None = None,
         attempts: int | None = None,
-        retry: float | None = None,
-        time_limit: float | None = None,
-        lock_delay: float | None = None,
+        retry: float | timedelta | None = None,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
-        jitter: float = 0,
+        jitter: float | timedelta = 0,
         immediately: bool = False,
         replace: bool = False,
-    ) -> Callable[[Callable[..., T]], Job[T]]:
+    ) -> JobDecorator:
         """Decorate a function to run on a schedule. Each run happens in one of the serving processes that declare it.
 
         Does not block, and takes effect once the coordinator has started. Each run has its own thread, and works like a
@@ -468,7 +518,7 @@ class Coordinator:
         due time that has already completed does not run again.
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
-        tz: the IANA name of the time zone, such as "Europe/Berlin".
+        tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, or `datetime.timezone.utc`.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
         retry: seconds to wait after a failed run before the job may start again. None starts at one minute, and doubles
@@ -513,7 +563,9 @@ class Coordinator:
         """
         return schedules.unschedule(self._caller, name)
 
-    def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+    def check_sequencer(
+        self, text: str, *, linearizable: bool = True, timeout: float | timedelta | None = None
+    ) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid.
 
         With `linearizable`, the check goes through a quorum and is up to date. Otherwise it uses the local copy, which
@@ -530,10 +582,10 @@ class Coordinator:
         *,
         value: Any = None,
         priority: int = 0,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
-        lock_delay: float | None = None,
-        ttl: float | None = None,
+        lock_delay: float | timedelta | None = None,
+        ttl: float | timedelta | None = None,
     ) -> Election:
         """Return a candidate for the election `name`. It does not campaign until you call `volunteer`, `run` or `lead`.
 
@@ -557,9 +609,20 @@ class Coordinator:
             ttl=ttl,
         )
 
+    @overload
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
-    ) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+        self, name: str, *, otherwise: Literal["raise"], lock_delay: float | timedelta | None = None
+    ) -> Decorator[NoReturn]: ...
+
+    @overload
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+    ) -> Decorator[None]: ...
+
+    @guesses.usage('@here.leader_only("name")')
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+    ) -> Decorator[None]:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
@@ -572,11 +635,13 @@ class Coordinator:
         """
         return elections.leader_only(self._caller, name, otherwise=otherwise, lock_delay=lock_delay)
 
-    def on_leader(self, fn: Callable[..., T]) -> Callable[..., T]:
+    @guesses.usage("@here.on_leader", takes_function=True)
+    def on_leader(self, fn: LeaderHook) -> LeaderHook:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
-        Use this method as a decorator. Only a process that serves campaigns. Several functions run one after another,
-        so give each long-running loop its own `election`. Raises TypeError for a coroutine or generator function.
+        Use this method as a decorator. The function may omit the parameter. Only a process that serves campaigns.
+        Several functions run one after another, so give each long-running loop its own `election`. Raises TypeError for
+        a coroutine or generator function.
         """
         return elections.on_leader(self._caller, fn)
 
@@ -605,9 +670,9 @@ class Coordinator:
         *,
         count: int | None = None,
         prefix: str | None = None,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> Shards:
         """Return a handle that distributes items among the live workers. Sends no request. See `coord.Shards`.
 
@@ -650,8 +715,9 @@ def _is_number(value: object) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and not math.isnan(value)
 
 
-def bounded_timeout(timeout: float) -> float:
+def bounded_timeout(timeout: float | timedelta) -> float:
     """Validate a start or stop timeout, and clamp it to a range that the operating system supports."""
+    timeout = in_seconds(timeout)
     if not _is_number(timeout):
         raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds.")
     return min(max(0.0, timeout), 1e6)

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
+from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
 from coord._client.loop import Loop
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
-from coord._features.callables import Decorated
+from coord._durations import in_seconds
+from coord._features import guesses
+from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.candidate import (
     CLOSED,
@@ -20,8 +23,6 @@ from coord._features.candidate import (
     FOREVER,
     RESIGNED,
     Candidate,
-    ElectedHook,
-    RevokedHook,
     registering,
 )
 from coord._features.checks import check_name, check_number, check_ttl, timeout_seconds
@@ -30,6 +31,7 @@ from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, Observation, encode, read
 from coord._features.lock import ELECTION, check_delay, gate_notice
+from coord._features.signatures import Decorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
 from coord._platform.logs import Log
@@ -50,19 +52,23 @@ from coord.errors import (
 _log = Log("coord.locks")
 
 T = TypeVar("T")
+LeaderHook = TypeVar("LeaderHook", bound=Callable[[Leadership], object] | Callable[[], object])
+EndHook = TypeVar("EndHook", bound=Callable[[Leadership, str], object] | Callable[[], object])
 
 _PRIORITY_MAX = 1000
 #: Seconds from the first call of a `leader_only` function during which its calls wait for the result of a campaign.
 _FIRST_SECONDS = 5.0
 
 
+@guesses.no_decorator("@election.on_elected")
 class Election:
     """A thread-safe candidate for one election. Two candidates exclude each other, even within one process.
 
     Hooks run sequentially on a dedicated thread. The `on_elected` hooks run when a leadership term starts and the
     `on_revoked` hooks after it ends, each at most once per term. Both methods can be used as decorators. A hook may run
     for the whole term, as long as it returns soon after `leadership.stopping` is set. No `on_elected` hook starts after
-    that. A candidate with such hooks campaigns only in a process that serves, or during `run` and `lead`.
+    that. A candidate with such hooks campaigns only in a process that serves, or during `run` and `lead`. A hook
+    without parameters is called without arguments.
 
     If an `on_elected` hook raises an exception, the term ends. Another candidate can then take over, and this candidate
     campaigns again after `session_ttl`. Coroutine and generator functions are rejected with TypeError, and a hook that
@@ -80,17 +86,16 @@ class Election:
         *,
         value: Any = None,
         priority: int = 0,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[[Leadership], object] = "log",
-        lock_delay: float | None = None,
-        ttl: float | None = None,
+        lock_delay: float | timedelta | None = None,
+        ttl: float | timedelta | None = None,
     ) -> None:
         """Create a candidate. See `Coordinator.election` for the arguments."""
         self.name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
-        check_delay(lock_delay)
-        check_ttl(ttl)
-        check_stopping(stop_timeout, on_stuck)
+        lock_delay, ttl = check_delay(lock_delay), check_ttl(ttl)
+        stop_timeout = check_stopping(stop_timeout, on_stuck)
         self.priority = priority
         #: The number of hook calls that raised an exception.
         self.failures = 0
@@ -99,7 +104,7 @@ class Election:
             self,
             self._caller,
             value=encode(value),
-            stop_timeout=float(stop_timeout),
+            stop_timeout=stop_timeout,
             on_stuck=on_stuck,
             lock_delay=lock_delay,
             ttl=ttl,
@@ -115,13 +120,13 @@ class Election:
     # ----------------------------------------------------------------------------------------------------------------
     # Hooks.
 
-    def on_elected(self, fn: ElectedHook) -> ElectedHook:
+    def on_elected(self, fn: LeaderHook) -> LeaderHook:
         """Call `fn(leadership)` at the start of each future term. Returns `fn`."""
         check_sync(fn, "on_elected")
-        self._candidate.add_elected_hook(fn, in_this_term=False)
+        self._candidate.add_elected_hook(ignoring_arguments(fn), in_this_term=False)
         return fn
 
-    def on_revoked(self, fn: RevokedHook) -> RevokedHook:
+    def on_revoked(self, fn: EndHook) -> EndHook:
         """Call `fn(leadership, reason)` at the end of each term, once its `on_elected` hooks have returned. Returns
         `fn`.
 
@@ -129,17 +134,17 @@ class Election:
         of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
-        self._candidate.revoked_hooks.append(fn)
+        self._candidate.revoked_hooks.append(ignoring_arguments(fn))
         return fn
 
-    def on_jeopardy(self, fn: ElectedHook) -> ElectedHook:
+    def on_jeopardy(self, fn: LeaderHook) -> LeaderHook:
         """Call `fn(leadership)` when the group has not acknowledged a session renewal for some time. Returns `fn`.
 
         No other candidate can lead for another `leadership.remaining()` seconds. `fn` runs on a different thread from
         the other hooks.
         """
         check_sync(fn, "on_jeopardy")
-        self._candidate.jeopardy_hooks.append(fn)
+        self._candidate.jeopardy_hooks.append(ignoring_arguments(fn))
         return fn
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -204,7 +209,7 @@ class Election:
             return None
 
     @contextmanager_with_backstop
-    def lead(self, timeout: float | None = -1) -> Generator[Leadership, None, None]:
+    def lead(self, timeout: float | timedelta | None = -1) -> Generator[Leadership, None, None]:
         """Return a context manager that waits to be elected on entry, and resigns on exit.
 
         Use it as `with election.lead() as leadership`.
@@ -416,13 +421,16 @@ class Election:
         return self._candidate, self._candidate.begin_resignation(CLOSED, "")[1]
 
 
-def check_stopping(stop_timeout: object, on_stuck: object) -> None:
+def check_stopping(stop_timeout: float | timedelta, on_stuck: object) -> float:
+    """Validate both arguments, and return `stop_timeout` in seconds."""
+    stop_timeout = in_seconds(stop_timeout, "stop_timeout")
     if not isinstance(stop_timeout, int | float) or isinstance(stop_timeout, bool) or not 0 <= stop_timeout <= 86_400:
         raise ConfigurationError(f"stop_timeout={stop_timeout!r} is invalid. Pass a number of seconds from 0 to 86400.")
     if callable(on_stuck):
         check_sync(on_stuck, "on_stuck")
     elif on_stuck not in ("log", "abort"):
         raise ConfigurationError(f'on_stuck={on_stuck!r} is invalid. Pass "log", "abort" or a function.')
+    return float(stop_timeout)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -430,8 +438,8 @@ def check_stopping(stop_timeout: object, on_stuck: object) -> None:
 
 
 def leader_only(
-    caller: Caller, name: str, *, otherwise: str = "skip", lock_delay: float | None = None
-) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+    caller: Caller, name: str, *, otherwise: str = "skip", lock_delay: float | timedelta | None = None
+) -> Decorator[Any]:
     """Implement `Coordinator.leader_only`."""
     if otherwise not in ("skip", "raise"):
         raise ConfigurationError(f'otherwise={otherwise!r} is invalid. Pass "skip" or "raise".')
@@ -459,7 +467,7 @@ def leader_only(
                     handle._candidate.await_answer(loop, seconds)
         return leadership_of(handles)
 
-    def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
+    def decorate(fn: Any) -> Any:
         decorated = Decorated(fn, "leader_only", ("leadership",), own.name)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
@@ -476,8 +484,7 @@ def leader_only(
                 )
             return None
 
-        wrapper: Callable[..., T | None] = decorated.wrap(call)
-        return wrapper
+        return decorated.wrap(call)
 
     return decorate
 
@@ -486,7 +493,7 @@ def leadership_of(handles: list[Election]) -> Leadership | None:
     return next((found for handle in handles if (found := handle._candidate.leadership()) is not None), None)
 
 
-def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
+def on_leader(caller: Caller, fn: LeaderHook) -> LeaderHook:
     """Implement `Coordinator.on_leader`. A coordinator's functions share one candidate, and are called in order."""
     check_sync(fn, "on_leader")
     with registering.lock:
@@ -494,7 +501,7 @@ def on_leader(caller: Caller, fn: Callable[..., T]) -> Callable[..., T]:
         handles = [handle for handle in known if isinstance(handle, _OnLeaderElection)]
     election = handles[0] if handles else _OnLeaderElection(caller, ON_LEADER)
     # The first function may have won the election before the module has declared the second.
-    election._candidate.add_elected_hook(fn, in_this_term=True)
+    election._candidate.add_elected_hook(ignoring_arguments(fn), in_this_term=True)
     election.volunteer()
     election._keep_across_restarts()
     return fn

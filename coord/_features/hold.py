@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
 from typing import Any
@@ -19,6 +20,7 @@ from coord._client.lease import REVOKED, TTL, HoldLease, Lease
 from coord._client.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
 from coord._client.loop import Loop
 from coord._consensus.machine import commands, replies
+from coord._durations import in_seconds
 from coord._features import blocks
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_release
@@ -148,7 +150,7 @@ class Hold:
             self._request.promise(now + seconds)
         return seconds if self.held() else 0.0
 
-    def renew(self, ttl: float | None = None) -> None:
+    def renew(self, ttl: float | timedelta | None = None) -> None:
         """Make the lock expire `ttl` seconds from now, unless the session ends first. None reuses the current TTL.
 
         The token does not change. A shorter TTL applies immediately, and a longer one once the group has acknowledged
@@ -159,7 +161,7 @@ class Hold:
         invalid or missing.
         """
         self._check_process()
-        check_ttl(ttl)
+        ttl = check_ttl(ttl)
         request, loop = self._request, self._loop
         seconds = ttl or (FOREVER if request.own_lease is None else request.own_lease.ttl)
         if seconds == FOREVER:
@@ -185,20 +187,20 @@ class Hold:
         if answer[0] != replies.OK:
             raise refusal(request, answer)
 
-    def check(self, min_remaining: float = 0.0) -> None:
+    def check(self, min_remaining: float | timedelta = 0.0) -> None:
         """Raise LockLost unless the lock is held and excludes others for another `min_remaining` seconds. Never blocks.
 
         If an operator or a job's `time_limit` ends the hold sooner, `held()` becomes False, but the next holder still
         waits that long. Releasing the lock, shortening its TTL or stopping the coordinator ends the guarantee.
         """
-        if min_remaining > 0:
+        if min_remaining != 0.0 and (needed := in_seconds(min_remaining, "min_remaining")) > 0:
             now = self._loop.clock()
-            if (seconds := self._seconds_left(now)) >= min_remaining:
-                self._request.promise(now + min_remaining)
+            if (seconds := self._seconds_left(now)) >= needed:
+                self._request.promise(now + needed)
             elif self.held():
                 raise self._lost_error(
                     f"{self._kind} {self.name!r} is valid for only {seconds:.2f} s, less than min_remaining="
-                    f"{min_remaining:g}. The group has not acknowledged a recent renewal. Do not start work that would "
+                    f"{needed:g}. The group has not acknowledged a recent renewal. Do not start work that would "
                     "outlast the lease."
                 )
             else:

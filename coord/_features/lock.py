@@ -12,9 +12,10 @@ import threading
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, overload
 from weakref import ref
 
 from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING
@@ -23,7 +24,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.security.permissions import ELECTION as ELECTION
 from coord._consensus.wire.owner_names import shown
-from coord._features import blocks
+from coord._durations import in_seconds
+from coord._features import blocks, guesses
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
@@ -33,6 +35,7 @@ from coord._features.checks import FOREVER, check_name, check_number, check_ttl,
 from coord._features.held_work import guarded
 from coord._features.hold import GIVEN_UP, check_granted, end_of, give_up, is_released, lease_of, leave, request_of
 from coord._features.hold import Hold as Hold
+from coord._features.signatures import Decorator
 from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
@@ -48,7 +51,6 @@ from coord.errors import (
 if TYPE_CHECKING:
     from coord._client.loop import Loop
 
-T = TypeVar("T")
 
 #: The longest lock-delay, in seconds.
 DELAY_SECONDS_MAX = 60.0
@@ -109,6 +111,8 @@ class LockInfo:
     transactions: tuple[str, ...] = ()
 
 
+@guesses.no_decorator('@here.locked("name")')
+@guesses.only_with
 class Lock:
     """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
 
@@ -128,11 +132,11 @@ class Lock:
         shared: bool = False,
         permits: int = 1,
         priority: int = 0,
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         reclaim: bool = False,
-        timeout: float | None = -1,
-        ttl: float | None = None,
+        timeout: float | timedelta | None = -1,
+        ttl: float | timedelta | None = None,
         cached: bool = False,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
@@ -150,8 +154,7 @@ class Lock:
                 "cached=True cannot be combined with permits or ttl, because the group must assign each slot and start "
                 "each TTL. Remove one of the options."
             )
-        check_delay(lock_delay)
-        check_ttl(ttl)
+        lock_delay, ttl, timeout = check_delay(lock_delay), check_ttl(ttl), in_seconds(timeout)
         timeout_seconds(timeout, 0.0)
         self.name = name
         self.shared = bool(shared)
@@ -175,7 +178,13 @@ class Lock:
         #: The number of `__exit__` calls that could not be matched to a block.
         self._unmatched_exits = 0
 
-    def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
+    @overload
+    def acquire(self, blocking: Literal[True] = True, timeout: Literal[-1] = -1) -> Hold: ...
+
+    @overload
+    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None: ...
+
+    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
 
         timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
@@ -188,7 +197,7 @@ class Lock:
         different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
         exception.
         """
-        return self._acquire(Acquisition(self, blocking, timeout, ref(threading.current_thread())))
+        return self._acquire(Acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
         if acquisition.waits_forever:
@@ -539,8 +548,8 @@ def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
 
 
 def locked(
-    caller: Caller, name: Name, *, timeout: float | None = -1, on_busy: str = "wait", **options: Any
-) -> Callable[[Callable[..., T]], Callable[..., T | None]]:
+    caller: Caller, name: Name, *, timeout: float | timedelta | None = -1, on_busy: str = "wait", **options: Any
+) -> Decorator[Any]:
     """Implement `Coordinator.locked`."""
     if on_busy not in ("wait", "skip", "raise"):
         raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
@@ -548,7 +557,8 @@ def locked(
     # Checks the options now, and not at the first call.
     Lock(caller, "unnamed" if callable(name) else name, **options)
 
-    def decorate(fn: Callable[..., T]) -> Callable[..., T | None]:
+    def decorate(*arguments: Any, **keywords: Any) -> Any:
+        fn = guesses.decorated_function(name, arguments, keywords)
         decorated = Decorated(fn, "locked", ("hold",), name)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
@@ -565,8 +575,7 @@ def locked(
                 abandon(lock)
                 raise
 
-        wrapper: Callable[..., T | None] = decorated.wrap(call)
-        return wrapper
+        return decorated.wrap(call)
 
     return decorate
 
@@ -576,7 +585,9 @@ _SEQUENCER = re.compile(
 )
 
 
-def check_sequencer(caller: Caller, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+def check_sequencer(
+    caller: Caller, text: str, *, linearizable: bool = True, timeout: float | timedelta | None = None
+) -> bool:
     """Implement `Coordinator.check_sequencer`."""
     found = _SEQUENCER.fullmatch(text)
     if found is None:
@@ -621,9 +632,11 @@ def gate_notice(caller: Caller) -> str:
     return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
 
 
-def check_delay(lock_delay: object) -> None:
+def check_delay(lock_delay: float | timedelta | None) -> float | None:
+    """Validate a lock-delay, and return it in seconds."""
     if lock_delay is None:
-        return
+        return None
+    lock_delay = in_seconds(lock_delay, "lock_delay")
     if (
         not isinstance(lock_delay, int | float)
         or isinstance(lock_delay, bool)
@@ -633,6 +646,7 @@ def check_delay(lock_delay: object) -> None:
             f"lock_delay={lock_delay!r} is invalid. Pass a number of seconds from 0 to {DELAY_SECONDS_MAX:g}, or None "
             "to use session_ttl."
         )
+    return lock_delay
 
 
 def lock_delay(given: float | None, fenced: bool, loop: Loop, ttl: float | None = None) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -71,40 +72,42 @@ class Register:
         self._caller = caller
         self._call = partial(_call, caller, REGISTER + name)
 
-    def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
+    def get(self, default: Any = None, *, timeout: float | timedelta | None = None) -> Any:
         """Return the register's value, or `default` if the register is empty."""
         entry = self.entry(timeout=timeout)
         return default if entry is None else entry.value
 
-    def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
+    def entry(self, *, timeout: float | timedelta | None = None) -> RegisterEntry | None:
         """Return the register's value and version, or None if it has no value."""
         _, _, value, version = self._call(GET, b"", ANY, timeout, tuple)
         return RegisterEntry(decode_value(value), version) if value else None
 
-    def set(self, value: Value, *, timeout: float | None = None) -> int:
+    def set(self, value: Value, *, timeout: float | timedelta | None = None) -> int:
         """Set the register to `value` and return the new version."""
         return int(self._call(SET, _encoded(value), ANY, timeout, self._number_in))
 
-    def compare_and_set(self, value: Value, *, version: int, timeout: float | None = None) -> int:
+    def compare_and_set(self, value: Value, *, version: int, timeout: float | timedelta | None = None) -> int:
         """Set the register only if it is at `version`, and return the new version. Raises Conflict otherwise.
 
         Pass `coord.ABSENT` to require that the register has no value.
         """
         return int(self._call(SET, _encoded(value), _checked("version", version, 0), timeout, self._number_in))
 
-    def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
+    def increment(self, amount: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `amount` to the register's integer value and return the sum. An empty register counts as 0.
 
         Raises Conflict if the value is not an integer, or if the sum does not fit in 64 bits.
         """
         return int(self._call(INCREMENT, b"", _checked("amount", amount, -SIGNED_MAX), timeout, self._number_in))
 
-    def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
+    def delete(self, *, version: int | None = None, timeout: float | timedelta | None = None) -> bool:
         """Delete the value, and return whether it existed. Raises Conflict if `version` is set and does not match."""
         expected = ANY if version is None else _checked("version", version, 0)
         return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
 
-    def update(self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | None = None) -> Any:
+    def update(
+        self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Atomically set the register to `fn(value)`, and return the new value.
 
         `fn` receives `default` if the register is empty.
@@ -145,7 +148,7 @@ class Register:
         raise Conflict(f"register {self.name!r} {found}; nothing was changed. Read it before retrying.", key=self.name)
 
 
-def names(caller: Caller, prefix: str, decisions: bool, timeout: float | None) -> list[str]:
+def names(caller: Caller, prefix: str, decisions: bool, timeout: float | timedelta | None) -> list[str]:
     if prefix != "":
         prefix = check_name(prefix, "register", NAME_BYTES_MAX)
     timeout = caller.await_start(timeout)
@@ -177,8 +180,10 @@ class Decisions:
         """Clear the cache, because the coordinator may connect to a different group next."""
         self._cache, self._generation = {}, object()
 
-    def decide(self, name: str, value: Value, timeout: float | None, ttl: float | None = None) -> Any:
-        check_ttl(ttl)
+    def decide(
+        self, name: str, value: Value, timeout: float | timedelta | None, ttl: float | timedelta | None = None
+    ) -> Any:
+        ttl = check_ttl(ttl)
         kind, encoded = SET, _encoded(value)
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         if ttl is not None:
@@ -201,11 +206,11 @@ class Decisions:
             if unknown is not None and loop.clock() >= deadline:
                 raise unknown
 
-    def decided(self, name: str, default: Any, timeout: float | None) -> Any:
+    def decided(self, name: str, default: Any, timeout: float | timedelta | None) -> Any:
         found = self._request(name, GET, b"", timeout)
         return decode_value(found) if found else default
 
-    def forget(self, name: str, timeout: float | None) -> bool:
+    def forget(self, name: str, timeout: float | timedelta | None) -> bool:
         name = check_name(name, "decision", NAME_BYTES_MAX)
         try:
             return bool(_call(self._caller, DECISION + name, SET, b"", ANY, timeout, lambda answer: bool(answer[1])))
@@ -213,7 +218,7 @@ class Decisions:
             self._generation = object()
             self._cache.pop(name, None)
 
-    def _request(self, name: str, kind: int, value: bytes, timeout: float | None) -> bytes:
+    def _request(self, name: str, kind: int, value: bytes, timeout: float | timedelta | None) -> bytes:
         name = check_name(name, "decision", NAME_BYTES_MAX)
         timeout = self._caller.await_start(timeout)
         loop, generation = self._caller.running_loop(), self._generation
@@ -242,7 +247,7 @@ def _call(
     kind: int,
     value: bytes,
     number: int,
-    timeout: float | None,
+    timeout: float | timedelta | None,
     read: Callable[[Answered], Any],
 ) -> Any:
     """Run one operation, and return the result of calling `read` on its response."""
@@ -282,7 +287,7 @@ def _read(caller: Caller, key: str, answer: Answered, read: Callable[[Answered],
 
 
 def _unknown(caller: Caller, key: str, later: Later, read: Callable[[Answered], Any]) -> RegisterUnknown:
-    def resolve(timeout: float | None) -> Any:
+    def resolve(timeout: float | timedelta | None) -> Any:
         loop = caller.running_loop()
         deadline = caller.deadline(loop, timeout)
         answer = later(deadline)

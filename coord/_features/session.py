@@ -8,10 +8,12 @@ on the health of their program.
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from coord._client import lease as leases
 from coord._client.lease import Lease
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -77,7 +79,7 @@ class Session:
         self._caller.at_each_start(watch)
         return fn
 
-    def beat(self, within: float | None = None) -> None:
+    def beat(self, within: float | timedelta | None = None) -> None:
         """Send an application heartbeat. The next heartbeat must follow within `within` seconds. Never blocks.
 
         After the first call, the session is renewed only while heartbeats arrive on time. A program that hangs
@@ -85,6 +87,7 @@ class Session:
 
         within: None reuses the previous value, or `session_ttl` on the first call. Infinity turns the requirement off.
         """
+        within = in_seconds(within, "within")
         if within is not None and not (isinstance(within, int | float) and within > 0):
             raise ValueError(
                 f"within={within!r} is invalid. Pass a positive number of seconds, or None to reuse the previous value."

@@ -9,11 +9,13 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import timedelta
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
+from coord._durations import in_seconds
 from coord._features.calls.caller import caller_of
 from coord._features.calls.steps import Steps
 from coord._features.checks import timeout_seconds
@@ -48,10 +50,12 @@ class Bridge:
         #: The loop whose end releases the threads.
         self._loop: Loop | None = None
 
-    async def await_start(self, timeout: float | None) -> float | None:
+    async def await_start(self, timeout: float | timedelta | None) -> float | None:
         """The async version of `Caller.await_start`."""
         self.callbacks.bind()
-        return await self.request(self.caller.await_start, timeout) if self.caller.is_deferred else timeout
+        if self.caller.is_deferred:
+            return await self.request(self.caller.await_start, timeout)
+        return None if timeout is None else in_seconds(timeout)
 
     async def running_loop(self) -> Loop:
         """Return the coordinator's background loop. This is the async version of `Caller.running_loop`."""
@@ -96,9 +100,9 @@ class Bridge:
         """
         return await self.request(lambda timeout: function(*arguments), None)
 
-    async def request(self, function: Callable[..., T], timeout: float | None, pool: str = _CALLS) -> T:
+    async def request(self, function: Callable[..., T], timeout: float | timedelta | None, pool: str = _CALLS) -> T:
         """Run `function(timeout=timeout)` on a pool thread. Waiting for a free thread counts towards the timeout."""
-        seconds, started_at = self.caller.default_timeout if timeout is None else timeout, clock()
+        seconds, started_at = self.caller.default_timeout if timeout is None else in_seconds(timeout), clock()
         if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
             return await self.call(function, timeout=timeout)
 
@@ -120,7 +124,7 @@ class Bridge:
             work.cancel()
             outcome.cancel()
 
-    async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | None) -> T:
+    async def update(self, update: Callable[..., T], fn: Callable[[Any], Any], timeout: float | timedelta | None) -> T:
         """Run `update(fn, timeout=timeout)` on a pool thread. If `fn` is async, it runs on the current event loop."""
         check_callable(fn, "update")
         loop, context, abandoned = asyncio.get_running_loop(), contextvars.copy_context(), ReentrantEvent()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from coord._consensus.machine.values import Value
 from coord._features.config_map import Transaction
 from coord._features.hold import Hold
@@ -14,7 +16,7 @@ class ConfigChanges:
     def __init__(self, sync: Transaction | ThreePhaseTransaction) -> None:
         self._changes = sync
 
-    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None) -> None:
+    def put(self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | timedelta | None = None) -> None:
         """Set `key`, like `ConfigMap.put`."""
         self._changes.put(key, value, ephemeral=ephemeral, ttl=ttl)
 

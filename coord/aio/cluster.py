@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from functools import partial
 
 import coord.health
@@ -32,35 +33,39 @@ class Cluster:
         """Return the leader's name, or None if there is no known leader."""
         return await self._bridge.query(self.sync.leader)
 
-    async def add(self, name: str, address: str, *, learner: bool = False, timeout: float | None = None) -> None:
+    async def add(
+        self, name: str, address: str, *, learner: bool = False, timeout: float | timedelta | None = None
+    ) -> None:
         """Add a member that the existing members can reach at `address`."""
         await self._bridge.request(partial(self.sync.add, name, address, learner=learner), timeout)
 
-    async def promote(self, name: str, *, timeout: float | None = None) -> None:
+    async def promote(self, name: str, *, timeout: float | timedelta | None = None) -> None:
         """Promote a learner to a voter."""
         await self._bridge.request(partial(self.sync.promote, name), timeout)
 
-    async def demote(self, name: str, *, timeout: float | None = None) -> None:
+    async def demote(self, name: str, *, timeout: float | timedelta | None = None) -> None:
         """Demote a voter to a learner."""
         await self._bridge.request(partial(self.sync.demote, name), timeout)
 
-    async def remove(self, name: str, *, force: bool = False, timeout: float | None = None) -> None:
+    async def remove(self, name: str, *, force: bool = False, timeout: float | timedelta | None = None) -> None:
         """Remove a member."""
         await self._bridge.request(partial(self.sync.remove, name, force=force), timeout)
 
-    async def replace(self, name: str, address: str, *, force: bool = False, timeout: float | None = None) -> None:
+    async def replace(
+        self, name: str, address: str, *, force: bool = False, timeout: float | timedelta | None = None
+    ) -> None:
         """Replace a member that has lost its disk with a new member of the same name."""
         await self._bridge.request(partial(self.sync.replace, name, address, force=force), timeout)
 
-    async def end_session(self, session: int, *, timeout: float | None = None) -> None:
+    async def end_session(self, session: int, *, timeout: float | timedelta | None = None) -> None:
         """Make the group stop renewing a session, so that it expires."""
         await self._bridge.request(partial(self.sync.end_session, session), timeout)
 
-    async def history(self, timeout: float | None = None) -> list[LeaderChange]:
+    async def history(self, timeout: float | timedelta | None = None) -> list[LeaderChange]:
         """Return the group's leader changes, oldest first."""
         return await self._bridge.request(self.sync.history, timeout)
 
-    async def transfer_leadership(self, to: str | None = None, timeout: float | None = None) -> None:
+    async def transfer_leadership(self, to: str | None = None, timeout: float | timedelta | None = None) -> None:
         """Transfer leadership to the member `to`, or to the best follower."""
         await self._bridge.request(partial(self.sync.transfer_leadership, to), timeout)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any
@@ -12,7 +13,9 @@ from coord._client.watches import Event
 from coord._consensus.machine import commands, fields
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value
+from coord._durations import in_seconds
 from coord._features import config_map as maps
+from coord._features import guesses
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
@@ -49,8 +52,8 @@ class ConfigMap:
         default: Any = None,
         *,
         linearizable: bool = False,
-        timeout: float | None = None,
-        max_age: float | None = None,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
@@ -61,8 +64,8 @@ class ConfigMap:
         key: str,
         *,
         linearizable: bool = False,
-        timeout: float | None = None,
-        max_age: float | None = None,
+        timeout: float | timedelta | None = None,
+        max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, or None if the key does not exist."""
@@ -72,22 +75,26 @@ class ConfigMap:
         return entry
 
     async def entries(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
     ) -> list[Entry]:
         """Return the `Entry` of each key that starts with `prefix`, sorted by key and read at a single revision."""
         return await self._bridge.request(partial(self.sync.entries, prefix, linearizable=linearizable), timeout)
 
-    async def keys(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[str]:
+    async def keys(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+    ) -> list[str]:
         """Return the keys that start with `prefix`, in order."""
         return await self._bridge.request(partial(self.sync.keys, prefix, linearizable=linearizable), timeout)
 
     async def items(
-        self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
     ) -> list[tuple[str, Any]]:
         """Return a (key, value) pair for each key that starts with `prefix`, sorted and read at a single revision."""
         return await self._bridge.request(partial(self.sync.items, prefix, linearizable=linearizable), timeout)
 
-    async def values(self, prefix: str = "", *, linearizable: bool = False, timeout: float | None = None) -> list[Any]:
+    async def values(
+        self, prefix: str = "", *, linearizable: bool = False, timeout: float | timedelta | None = None
+    ) -> list[Any]:
         """Return the values of the keys that start with `prefix`, sorted by key and read at a single revision."""
         return await self._bridge.request(partial(self.sync.values, prefix, linearizable=linearizable), timeout)
 
@@ -107,7 +114,13 @@ class ConfigMap:
     # -- writing
 
     async def put(
-        self, key: str, value: Value, *, ephemeral: bool = False, ttl: float | None = None, timeout: float | None = None
+        self,
+        key: str,
+        value: Value,
+        *,
+        ephemeral: bool = False,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> int:
         """Set `key`, and return the revision."""
         arguments = maps.prepare_put(self._bridge.caller, key, value, ephemeral, ttl)
@@ -120,8 +133,8 @@ class ConfigMap:
         *,
         revision: int,
         ephemeral: bool = False,
-        ttl: float | None = None,
-        timeout: float | None = None,
+        ttl: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
     ) -> int:
         """Set `key` if it is at `revision`, and return the new revision. Otherwise raise Conflict."""
         arguments = (
@@ -130,20 +143,22 @@ class ConfigMap:
         )
         return (await _write(self._bridge, commands.put, arguments, timeout))[1]
 
-    async def delete(self, key: str, *, revision: int | None = None, timeout: float | None = None) -> bool:
+    async def delete(self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None) -> bool:
         """Delete `key`, and return whether it existed."""
         return bool((await _write(self._bridge, commands.delete, writes.delete_arguments(key, revision), timeout))[2])
 
-    async def delete_prefix(self, prefix: str, *, timeout: float | None = None) -> int:
+    async def delete_prefix(self, prefix: str, *, timeout: float | timedelta | None = None) -> int:
         """Delete all keys that start with `prefix`, and return how many were deleted."""
         return (await _write(self._bridge, commands.delete_prefix, writes.prefix_arguments(prefix), timeout))[2]
 
-    async def renew(self, key: str, ttl: float, *, revision: int | None = None, timeout: float | None = None) -> None:
+    async def renew(
+        self, key: str, ttl: float | timedelta, *, revision: int | None = None, timeout: float | timedelta | None = None
+    ) -> None:
         """Make `key` expire `ttl` seconds from now, without changing its value or revision."""
         await _write(self._bridge, commands.renew_key, writes.renew_arguments(key, ttl, revision), timeout)
 
     async def update(
-        self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None
+        self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None
     ) -> Any:
         """Set `key` to `fn(value)`, and return the new value.
 
@@ -168,7 +183,7 @@ class ConfigMap:
         """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process."""
         self.sync.clear()
 
-    def transaction(self, *, timeout: float | None = None) -> Transaction:
+    def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically: `async with config.transaction() as t`."""
         return Transaction(self._bridge, timeout)
 
@@ -181,7 +196,7 @@ class ConfigMap:
         from_revision: int | None = None,
         initial: bool = True,
         conflate: bool = True,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         callback: Callable[[Event], object] | None = None,
         exact: bool = False,
         on_end: Callable[[CoordError | None], object] | None = None,
@@ -193,6 +208,7 @@ class ConfigMap:
         """
         if on_end is not None and prefix:
             commands.check_key(prefix)
+        timeout = in_seconds(timeout)
         begin = partial(open_watch, self._bridge.caller, prefix, from_revision, initial, conflate, timeout, exact=exact)
         return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end)
 
@@ -202,8 +218,8 @@ class ConfigMap:
         self,
         read: Callable[..., Any],
         linearizable: bool,
-        timeout: float | None,
-        max_age: float | None,
+        timeout: float | timedelta | None,
+        max_age: float | timedelta | None,
         min_revision: int | None,
     ) -> Any:
         """Call `read` directly if the local copy can serve it without blocking. Otherwise use a thread."""
@@ -225,11 +241,12 @@ class ConfigMap:
         return result
 
 
+@guesses.only_async_with
 class Transaction(ConfigChanges):
     """The async version of `coord.Transaction`. An `async with` block commits on exit, unless it raises an
     exception."""
 
-    def __init__(self, bridge: Bridge, timeout: float | None) -> None:
+    def __init__(self, bridge: Bridge, timeout: float | timedelta | None) -> None:
         self._bridge, self._timeout = bridge, timeout
         self._sync = bridge.sync.config.transaction(timeout=timeout)
         super().__init__(self._sync)
@@ -255,7 +272,7 @@ class Transaction(ConfigChanges):
 
 
 async def _write(
-    bridge: Bridge, maker: Maker, arguments: tuple[Any, ...], timeout: float | None
+    bridge: Bridge, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None
 ) -> tuple[int, int, int]:
     """Send a write, and return (OK, revision, number of keys changed)."""
     caller, timeout = bridge.caller, await bridge.await_start(timeout)

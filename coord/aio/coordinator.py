@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta, tzinfo
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from coord._consensus.machine.values import Value
+from coord._durations import in_seconds
 from coord._features import coordinator as coordinators
+from coord._features import guesses
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
+from coord._features.signatures import AsyncDecorator
 from coord._features.transactions import three_phase
 from coord._features.work import Wrapper
 from coord._platform.callbacks import is_async, name_of
@@ -24,7 +28,7 @@ from coord.aio.bridge import Bridge, spawn
 from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap
 from coord.aio.election import Election, Hook
-from coord.aio.jobs import AsyncJob, on_behalf_of_task, once
+from coord.aio.jobs import AsyncJobDecorator, on_behalf_of_task, once
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
@@ -37,10 +41,8 @@ from coord.options import Options
 
 T = TypeVar("T")
 
-#: A decorator for a coroutine function whose call may be skipped.
-_Decorator = Callable[[Callable[..., Awaitable[T]]], Callable[..., Awaitable[T | None]]]
 
-
+@guesses.only_async_with
 class Coordinator:
     """The asyncio version of `coord.Coordinator`, which documents the arguments and errors. `sync` is the wrapped
     coordinator.
@@ -50,7 +52,7 @@ class Coordinator:
     next event loop that uses the coordinator.
     """
 
-    def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float = 30.0) -> None:
+    def __init__(self, sync: coordinators.Coordinator | Coordinator, *, timeout: float | timedelta = 30.0) -> None:
         """Wrap `sync`, whether or not it is running. `timeout` limits the startup in `async with`, in seconds."""
         self.sync: coordinators.Coordinator = sync.sync if isinstance(sync, Coordinator) else sync
         self._bridge = Bridge(self.sync)
@@ -63,9 +65,12 @@ class Coordinator:
         #: Inspection and recovery of database transactions.
         self.transactions = Transactions(self._bridge)
         self._session = Session(self._bridge)
-        self._start_timeout = timeout
+        self._start_timeout = in_seconds(timeout)
         #: The number of open `async with` blocks, and whether one of them started the coordinator.
         self._blocks, self._owned = 0, False
+
+    if not TYPE_CHECKING:  # a type checker would accept every name
+        __getattr__ = guesses.coordinator_attribute
 
     @property
     def name(self) -> str:
@@ -85,7 +90,7 @@ class Coordinator:
         return self.sync.default_timeout
 
     @default_timeout.setter
-    def default_timeout(self, seconds: float) -> None:
+    def default_timeout(self, seconds: float | timedelta) -> None:
         self.sync.default_timeout = seconds
 
     @property
@@ -108,7 +113,7 @@ class Coordinator:
 
     # -- lifecycle
 
-    async def start(self, timeout: float = 30.0) -> Coordinator:
+    async def start(self, timeout: float | timedelta = 30.0) -> Coordinator:
         """Start the coordinator, and return it. If the task is cancelled, the coordinator is stopped again."""
         was_running = self._is_running()
         self._bridge.callbacks.bind(replace=not was_running)
@@ -121,12 +126,12 @@ class Coordinator:
             raise
         return self
 
-    async def stop(self, timeout: float | None = None) -> None:
+    async def stop(self, timeout: float | timedelta | None = None) -> None:
         """Finish the running work, end the session and close all connections. Completes even if the task is cancelled.
 
         See `coord.Coordinator.stop` for `timeout`.
         """
-        started = clock()
+        started, timeout = clock(), in_seconds(timeout)
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
             seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
@@ -169,11 +174,11 @@ class Coordinator:
         """Return the health checks for probes, such as `await health.ready()`."""
         return Health(self.sync.health())
 
-    async def wait_ready(self, timeout: float | None = None) -> bool:
+    async def wait_ready(self, timeout: float | timedelta | None = None) -> bool:
         """Wait until this coordinator can use the group. Returns False after `timeout` seconds."""
         return await self._bridge.wait(partial(self.sync.wait_ready, timeout))
 
-    async def wait(self, timeout: float | None = -1) -> bool:
+    async def wait(self, timeout: float | timedelta | None = -1) -> bool:
         """Wait until this coordinator has stopped. Returns False after `timeout` seconds; -1 waits forever."""
         return await self._bridge.wait(partial(self.sync.wait, timeout))
 
@@ -181,16 +186,16 @@ class Coordinator:
 
     @overload
     def transaction(
-        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | None = None
+        self, *, protocol: Literal["2pc"] = "2pc", timeout: float | timedelta | None = None
     ) -> DistributedTransaction: ...
 
     @overload
     def transaction(
-        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | None = None
+        self, *, protocol: Literal["3pc"], participants: Sequence[str], timeout: float | timedelta | None = None
     ) -> ThreePhaseTransaction: ...
 
     def transaction(
-        self, *, protocol: Any = "2pc", participants: Sequence[str] = (), timeout: float | None = None
+        self, *, protocol: Any = "2pc", participants: Sequence[str] = (), timeout: float | timedelta | None = None
     ) -> DistributedTransaction | ThreePhaseTransaction:
         """Change databases and the config map atomically: `async with here.transaction() as tx`."""
         sync: Any = self.sync.transaction(protocol=protocol, participants=participants, timeout=timeout)
@@ -199,7 +204,11 @@ class Coordinator:
         return DistributedTransaction(self._bridge, sync)
 
     async def run_transaction(
-        self, fn: Callable[[DistributedTransaction], Awaitable[T]], attempts: int = 5, *, timeout: float | None = None
+        self,
+        fn: Callable[[DistributedTransaction], Awaitable[T]],
+        attempts: int = 5,
+        *,
+        timeout: float | timedelta | None = None,
     ) -> T:
         """Await `fn(tx)` inside a new transaction, commit the transaction, and return the function's result.
 
@@ -212,20 +221,24 @@ class Coordinator:
         """Return a handle on the register `name`. A register stores one value, and works even without a leader."""
         return Register(self, self.sync.register(name))
 
-    async def registers(self, prefix: str = "", *, decisions: bool = False, timeout: float | None = None) -> list[str]:
+    async def registers(
+        self, prefix: str = "", *, decisions: bool = False, timeout: float | timedelta | None = None
+    ) -> list[str]:
         """Return the sorted names of the registers that start with `prefix`. Set `decisions` to list decisions
         instead."""
         return await self._bridge.request(partial(self.sync.registers, prefix, decisions=decisions), timeout)
 
-    async def decide(self, name: str, value: Value, *, ttl: float | None = None, timeout: float | None = None) -> Any:
+    async def decide(
+        self, name: str, value: Value, *, ttl: float | timedelta | None = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Propose `value` for the decision `name`, and return the winning value. The first proposal wins."""
         return await self._bridge.request(partial(self.sync.decide, name, value, ttl=ttl), timeout)
 
-    async def decided(self, name: str, default: Any = None, *, timeout: float | None = None) -> Any:
+    async def decided(self, name: str, default: Any = None, *, timeout: float | timedelta | None = None) -> Any:
         """Return the value of the decision `name`, or `default` if nothing has been decided."""
         return await self._bridge.request(partial(self.sync.decided, name, default), timeout)
 
-    async def forget(self, name: str, *, timeout: float | None = None) -> bool:
+    async def forget(self, name: str, *, timeout: float | timedelta | None = None) -> bool:
         """Remove a decision, and return whether it existed."""
         return await self._bridge.request(partial(self.sync.forget, name), timeout)
 
@@ -238,11 +251,11 @@ class Coordinator:
         shared: bool = False,
         permits: int = 1,
         priority: int = 0,
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         reclaim: bool = False,
-        timeout: float | None = -1,
-        ttl: float | None = None,
+        timeout: float | timedelta | None = -1,
+        ttl: float | timedelta | None = None,
         cached: bool = False,
     ) -> Lock:
         """Return a handle on the lock `name`."""
@@ -260,21 +273,56 @@ class Coordinator:
         )
         return Lock(self, lock)
 
+    @overload
     def locked(
         self,
         name: Name,
         *,
-        timeout: float | None = -1,
+        timeout: float | timedelta | None = -1,
+        on_busy: Literal["wait", "raise"] = "wait",
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+    ) -> AsyncDecorator[NoReturn]: ...
+
+    @overload
+    def locked(
+        self,
+        name: Name,
+        *,
+        timeout: float | timedelta | None = -1,
+        on_busy: Literal["wait", "skip", "raise"],
+        shared: bool = False,
+        permits: int = 1,
+        priority: int = 0,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        reclaim: bool = False,
+        ttl: float | timedelta | None = None,
+        cached: bool = False,
+    ) -> AsyncDecorator[None]: ...
+
+    @guesses.usage('@here.locked("name")')
+    def locked(
+        self,
+        name: Name,
+        *,
+        timeout: float | timedelta | None = -1,
         on_busy: Literal["wait", "skip", "raise"] = "wait",
         shared: bool = False,
         permits: int = 1,
         priority: int = 0,
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         reclaim: bool = False,
-        ttl: float | None = None,
+        ttl: float | timedelta | None = None,
         cached: bool = False,
-    ) -> _Decorator[T]:
+    ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
         If the lock is lost, the function is cancelled and the call raises LockLost.
@@ -294,20 +342,21 @@ class Coordinator:
             cached=cached,
         )
 
+    @guesses.usage('@here.once("name", key=lambda: str(date.today()))')
     def once(
         self,
         name: str | Callable[..., str],
         *,
         key: str | Callable[[], Any] = "",
         on_busy: Literal["skip", "wait"] = "skip",
-        timeout: float | None = -1,
+        timeout: float | timedelta | None = -1,
         attempts: int | None = None,
-        retry: float = 60.0,
-        keep: float = 172_800.0,
-        time_limit: float | None = None,
-        lock_delay: float | None = None,
+        retry: float | timedelta = 60.0,
+        keep: float | timedelta = 172_800.0,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
-    ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+    ) -> AsyncJobDecorator:
         """Decorate a coroutine function as a job that runs once per period, in the caller's task.
 
         `key` is required, and may be a coroutine function. `await job.run(...)` returns the `JobRun`.
@@ -329,22 +378,23 @@ class Coordinator:
             fenced=fenced,
         )
 
+    @guesses.usage('@here.schedule("name", "0 2 * * *")')
     def schedule(
         self,
         name: str,
-        when: str | float,
+        when: str | float | timedelta,
         *,
-        tz: str = "UTC",
-        grace: float | None = None,
+        tz: str | tzinfo = "UTC",
+        grace: float | timedelta | None = None,
         attempts: int | None = None,
-        retry: float | None = None,
-        time_limit: float | None = None,
-        lock_delay: float | None = None,
+        retry: float | timedelta | None = None,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
-        jitter: float = 0,
+        jitter: float | timedelta = 0,
         immediately: bool = False,
         replace: bool = False,
-    ) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+    ) -> AsyncJobDecorator:
         """Decorate a coroutine function to run on a schedule.
 
         Each run happens in only one of the processes that declare the schedule.
@@ -375,7 +425,9 @@ class Coordinator:
         """
         return self.sync.unschedule(name)
 
-    async def check_sequencer(self, text: str, *, linearizable: bool = True, timeout: float | None = None) -> bool:
+    async def check_sequencer(
+        self, text: str, *, linearizable: bool = True, timeout: float | timedelta | None = None
+    ) -> bool:
         """Return whether the lock acquisition identified by `text` (see `Hold.sequencer`) is still valid."""
         return await self._bridge.request(partial(self.sync.check_sequencer, text, linearizable=linearizable), timeout)
 
@@ -385,10 +437,10 @@ class Coordinator:
         *,
         value: Any = None,
         priority: int = 0,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
-        lock_delay: float | None = None,
-        ttl: float | None = None,
+        lock_delay: float | timedelta | None = None,
+        ttl: float | timedelta | None = None,
     ) -> Election:
         """Return a candidate for the election `name`. `on_stuck` may be a coroutine function."""
         election = self.sync.election(
@@ -402,15 +454,27 @@ class Coordinator:
         )
         return Election(self, election)
 
+    @overload
     def leader_only(
-        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | None = None
-    ) -> _Decorator[T]:
+        self, name: str, *, otherwise: Literal["raise"], lock_delay: float | timedelta | None = None
+    ) -> AsyncDecorator[NoReturn]: ...
+
+    @overload
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+    ) -> AsyncDecorator[None]: ...
+
+    @guesses.usage('@here.leader_only("name")')
+    def leader_only(
+        self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
+    ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that it runs only in the process that leads the election `name`.
 
         The function runs in the caller's task. If leadership ends, it is cancelled and the call raises LeadershipLost.
         """
         return elections.leader_only(self._bridge, name, otherwise=otherwise, lock_delay=lock_delay)
 
+    @guesses.usage("@here.on_leader", takes_function=True)
     def on_leader(self, fn: Hook) -> Hook:
         """Campaign in the election named "leader", and call `fn(leadership)` each time this process is elected.
 
@@ -435,9 +499,9 @@ class Coordinator:
         *,
         count: int | None = None,
         prefix: str | None = None,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[..., object] = "log",
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> Shards:
         """Return a handle that distributes items among the live workers. `on_stuck` may be a coroutine function."""
         shards = self.sync.shards(

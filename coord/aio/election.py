@@ -9,17 +9,20 @@ import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
+from datetime import timedelta
 from functools import partial
 from inspect import isawaitable
 from types import SimpleNamespace, TracebackType
 from typing import Any, TypeVar
 
 from coord._features import election as elections
+from coord._features import guesses
 from coord._features import leadership as leaderships
-from coord._features.callables import Decorated
+from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, may_work
+from coord._features.signatures import AsyncDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
 from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
@@ -35,6 +38,7 @@ T = TypeVar("T")
 Hook = TypeVar("Hook", bound=Callable[..., object])
 
 
+@guesses.no_decorator("@election.on_elected")
 class Election:
     """Like `coord.Election`. A hook that is a coroutine function runs on the coordinator's event loop; a regular
     function runs on a thread. In both cases, the candidate keeps the lock until the hook has returned."""
@@ -98,7 +102,7 @@ class Election:
         """Resign permanently."""
         return await self._bridge.end_work(self.sync.close)
 
-    def lead(self, timeout: float | None = -1) -> Lead:
+    def lead(self, timeout: float | timedelta | None = -1) -> Lead:
         """Return a context manager that waits to be elected on entry, and resigns on exit.
 
         Use it as `async with election.lead() as leadership`. If leadership ends before the block does, the block is
@@ -179,13 +183,16 @@ class Observation(Subscription):
         return leader
 
 
+@guesses.only_async_with
 class Lead:
     """The async context manager that `Election.lead` returns.
 
     A dedicated thread stays inside the synchronous `lead` block until the `async with` block ends.
     """
 
-    def __init__(self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | None) -> None:
+    def __init__(
+        self, coordinator: HasBridge | Bridge, election: elections.Election, timeout: float | timedelta | None
+    ) -> None:
         self._bridge, self._election, self._timeout = bridge_of(coordinator), election, timeout
         self._was_elected = self._was_resigned = False
 
@@ -258,6 +265,7 @@ def _hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
     """Wrap `fn` in a synchronous hook that is never cancelled."""
     check_callable(fn, what)
     bridge.callbacks.bind()
+    fn = ignoring_arguments(fn)
     return AsyncHook(fn, lambda awaitable, leadership: block_on(awaitable, bridge.callbacks.event_loop, what))
 
 
@@ -265,6 +273,8 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncH
     """Wrap `fn` in a synchronous hook. An async `fn` is cancelled when `leadership.stopping` is set."""
     check_callable(fn, what)
     bridge.callbacks.bind()
+    if what != "on_assigned":  # a shard function needs its item
+        fn = ignoring_arguments(fn)
 
     def wait(awaitable: Awaitable[object], leadership: Leadership) -> object:
         try:
@@ -281,13 +291,13 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncH
 
 
 def leader_only(
-    bridge: Bridge, name: str, *, otherwise: Any, lock_delay: float | None
-) -> Callable[[Callable[..., Any]], Any]:
+    bridge: Bridge, name: str, *, otherwise: Any, lock_delay: float | timedelta | None
+) -> AsyncDecorator[Any]:
     """Implement `Coordinator.leader_only`."""
     bridge.sync.leader_only(name, otherwise=otherwise, lock_delay=lock_delay)
     find = bridge.sync.leader_only(name, lock_delay=lock_delay)(lambda leadership: leadership)
 
-    def decorate(fn: Callable[..., Any]) -> Any:
+    def decorate(fn: Any) -> Any:
         function = Decorated(fn, "leader_only", ("leadership",), asynchronous=True)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import Literal
 
 import coord.environment
@@ -81,7 +82,7 @@ def connect(
     name: str | None = None,
     options: Options | None = None,
     cache: Sequence[str] = (),
-    timeout: float = 30.0,
+    timeout: float | timedelta = 30.0,
     keys: Keys | None = None,
     home: Literal["any", "leader"] = "any",
     registry: Registry | None = None,
@@ -129,7 +130,7 @@ def open(
     on_fork: Literal["raise", "attach"] = "raise",
     mode: Literal["auto", "thread", "process"] = "auto",
     lazy: bool = False,
-    timeout: float = 30.0,
+    timeout: float | timedelta = 30.0,
     stop_on_sigterm: bool = False,
     process: str | None = None,
     serve: bool | None = None,

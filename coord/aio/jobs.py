@@ -4,17 +4,21 @@ The caller's task waits for the job's lock and runs the job's function. `coord._
 writes the job's records.
 """
 
+# See `coord._features.signatures`.
+# mypy: disable-error-code="overload-cannot-match, overload-overlap"
+
 from __future__ import annotations
 
 import asyncio
 import contextvars
 import threading
 import weakref
-from collections.abc import Awaitable, Callable
-from datetime import datetime
+from collections.abc import Awaitable, Callable, Coroutine
+from datetime import datetime, timedelta
 from functools import partial
 from inspect import isawaitable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
 from coord._features.held_work import working_under
@@ -22,47 +26,111 @@ from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import JobRun
+from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
 from coord._platform.event_loops import Interruption, outcome_of, this_task
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 
 if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from coord._features import signatures as types
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 #: The runs whose function is executing, and the task of each.
 _executing: dict[JobInvocation, weakref.ref[asyncio.Task[Any]]] = {}
 
 
-class AsyncJob(Protocol[T_co]):
-    """A coroutine function decorated with `Coordinator.once` or `Coordinator.schedule`."""
+class AsyncJob(Protocol[JobResult, JobParameters]):
+    """A coroutine function decorated with `Coordinator.once` or `Coordinator.schedule`.
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> Awaitable[T_co | None]:
-        """Run the job unless it has already completed for the current period.
+    A call runs the job unless it has already completed for the current period. It returns the function's result, or
+    None if it did not run the function. Pass `key="..."`, or `due=...` for a schedule, to run a different period.
 
-        Returns the function's result, or None if this call did not run the function. Pass `key="..."` to run a
-        different period.
-        """
-        ...
+    In annotations, write `AsyncJob`, `AsyncJob[Result]` or `AsyncJob[Result, [Parameter, ...]]`.
+    """
 
-    #: Like a call, but returns a `JobRun`.
-    run: Callable[..., Awaitable[JobRun]]
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)  # type parameters have no defaults before Python 3.13
 
-    async def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+    @overload
+    def __call__(
+        self, *arguments: JobParameters.args, **keywords: JobParameters.kwargs
+    ) -> Coroutine[Any, Any, JobResult | None]: ...
+    @overload
+    def __call__(self, *arguments: Any, key: str | None, **keywords: Any) -> Coroutine[Any, Any, JobResult | None]: ...
+    @overload
+    def __call__(
+        self, *arguments: Any, due: datetime | None, **keywords: Any
+    ) -> Coroutine[Any, Any, JobResult | None]: ...
+    def __call__(self, *arguments: Any, **keywords: Any) -> Coroutine[Any, Any, JobResult | None]:
+        """Run the job, and return its result or None."""
+
+    @overload
+    def run(self, *arguments: JobParameters.args, **keywords: JobParameters.kwargs) -> Coroutine[Any, Any, JobRun]: ...
+    @overload
+    def run(self, *arguments: Any, key: str | None, **keywords: Any) -> Coroutine[Any, Any, JobRun]: ...
+    @overload
+    def run(self, *arguments: Any, due: datetime | None, **keywords: Any) -> Coroutine[Any, Any, JobRun]: ...
+    def run(self, *arguments: Any, **keywords: Any) -> Coroutine[Any, Any, JobRun]:
+        """Run the job like a call, but return a `JobRun`."""
+
+    async def pause(
+        self, duration: float | timedelta | None = None, *, reason: str = "", name: str | None = None
+    ) -> None:
         """Prevent new runs in all workers, for `duration` seconds or until `resume`."""
 
     async def resume(self, *, name: str | None = None) -> bool:
         """End a pause, and return whether the job was paused."""
 
-    async def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+    async def trigger(
+        self, *, due: datetime | None = None, again: bool = False, timeout: float | timedelta | None = -1
+    ) -> JobRun:
         """Have a serving worker run this schedule now, and wait for the run. Cancelling the call does not end it."""
 
     async def last_success(self) -> datetime | None:
         """Return the latest due time whose run succeeded in any worker, in the schedule's time zone, or None."""
+
+
+class _MethodJob(AsyncJob[JobResult, ...], Protocol[JobResult, JobParameters]):
+    """A job that is a method. `JobParameters` lacks `self`."""
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> AsyncJob[JobResult, ...]: ...
+    @overload
+    def __get__(self, instance: object, owner: type, /) -> AsyncJob[JobResult, JobParameters]: ...
+
+
+class AsyncJobDecorator(Protocol):
+    """The decorator that `once` and `schedule` return. See `coord._features.signatures`."""
+
+    @overload
+    def __call__(self, fn: types.Takes[Hold, Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Takes[datetime, Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key0[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key1[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key2[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key3[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key4[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.ClassMethod[Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Method[P, Awaitable[T], Unpack[types.Types]], /) -> _MethodJob[T, P]: ...
+    @overload
+    def __call__(self, fn: types.Positional[P, Awaitable[T], Unpack[types.Types]], /) -> AsyncJob[T, P]: ...
+    @overload
+    def __call__(self, fn: Callable[..., Awaitable[T]], /) -> AsyncJob[T, ...]: ...
+    @overload
+    def __call__(self, fn: Callable[..., T], /) -> AsyncJob[T, ...]: ...
 
 
 def async_methods(bridge: Bridge, controls: JobControls) -> dict[str, Callable[..., Any]]:
@@ -74,13 +142,13 @@ def async_methods(bridge: Bridge, controls: JobControls) -> dict[str, Callable[.
     return {name: partial(call, method) for name, method in controls.methods().items()}
 
 
-def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+def once(bridge: Bridge, name: Name, **options: Any) -> AsyncJobDecorator:
     """Implement `coord.aio.Coordinator.once`."""
     job = JobSettings(bridge.caller, name, **options)
     if callable(job.key):
         check_callable(job.key, "once(key=...)")
 
-    def decorate(fn: Callable[..., Awaitable[T]]) -> AsyncJob[T]:
+    def decorate(fn: Any) -> Any:
         function = Decorated(fn, "once", ("key", "hold"), job.name, asynchronous=True)
 
         async def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
@@ -89,8 +157,7 @@ def once(bridge: Bridge, name: Name, **options: Any) -> Callable[[Callable[..., 
         async def call(*arguments: Any, **keywords: Any) -> Any:
             return (await run(*arguments, **keywords)).result
 
-        decorated: AsyncJob[T] = function.wrap(call, run, **async_methods(bridge, job.controls))
-        return decorated
+        return function.wrap(call, run, **async_methods(bridge, job.controls))
 
     return decorate
 

@@ -5,15 +5,19 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Any
+from typing import Any, Literal, overload
 
+from coord._durations import in_seconds
+from coord._features import guesses
 from coord._features import lock as locks
 from coord._features.blocks import of_lock as sync_blocks
 from coord._features.callables import Decorated
 from coord._features.hold import Hold, end_of, give_up, leave, release_if_borrowed
 from coord._features.lock import LockInfo, timed_out
+from coord._features.signatures import AsyncDecorator
 from coord._platform.event_loops import TaskWaiter, this_task
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
@@ -22,6 +26,8 @@ from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.errors import AlreadyHeld
 
 
+@guesses.no_decorator('@here.locked("name")')
+@guesses.only_async_with
 class Lock:
     """The async version of `coord.Lock`. If the lock is lost, the `async with` block is cancelled and raises LockLost.
 
@@ -64,7 +70,13 @@ class Lock:
         """How long `async with` waits for the lock, in seconds."""
         return self.sync.timeout
 
-    async def acquire(self, blocking: bool = True, timeout: float | None = -1) -> Hold | None:
+    @overload
+    async def acquire(self, blocking: Literal[True] = True, timeout: Literal[-1] = -1) -> Hold: ...
+
+    @overload
+    async def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None: ...
+
+    async def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time. Cancellation withdraws the request."""
         hold = self._acquired = await acquire(self._bridge, self.sync, blocking, timeout)
         return hold
@@ -147,9 +159,11 @@ class Lock:
         return f"<coord.aio.Lock of {self.sync!r}>"
 
 
-async def acquire(bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | None) -> Hold | None:
+async def acquire(bridge: Bridge, lock: locks.Lock, blocking: bool, timeout: float | timedelta | None) -> Hold | None:
     """Acquire `lock` in the current task, like `coord.Lock.acquire`."""
-    return await _acquire(bridge, lock, locks.Acquisition(lock, blocking, timeout, weakref.ref(this_task())))
+    return await _acquire(
+        bridge, lock, locks.Acquisition(lock, blocking, in_seconds(timeout), weakref.ref(this_task()))
+    )
 
 
 async def _acquire(bridge: Bridge, lock: locks.Lock, acquisition: locks.Acquisition) -> Hold | None:
@@ -194,13 +208,14 @@ async def _run_block(bridge: Bridge, block: blocks.AsyncLockBlock, body: Callabl
 
 
 def locked(
-    bridge: Bridge, name: Any, *, timeout: float | None, on_busy: Any, **options: Any
-) -> Callable[[Callable[..., Any]], Any]:
+    bridge: Bridge, name: Any, *, timeout: float | timedelta | None, on_busy: Any, **options: Any
+) -> AsyncDecorator[Any]:
     """Implement `Coordinator.locked`."""
     # Checks the arguments.
     bridge.sync.locked(name, timeout=timeout, on_busy=on_busy, **options)
 
-    def decorate(fn: Callable[..., Any]) -> Any:
+    def decorate(*arguments: Any, **keywords: Any) -> Any:
+        fn = guesses.decorated_function(name, arguments, keywords)
         function = Decorated(fn, "locked", ("hold",), name, asynchronous=True)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from coord._features import guesses
 from coord._features.recipes import barrier, counter, party
 from coord.aio.bridge import Bridge
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import CoordError, OutcomeUnknown
 
 
+@guesses.only_async_with
 class Party:
     """The async version of `coord.Party`. An `async with` block joins the party on entry and leaves it on exit."""
 
@@ -29,16 +32,16 @@ class Party:
         """Whether this handle has joined and not left."""
         return self.sync.joined
 
-    async def join(self, timeout: float | None = None) -> None:
+    async def join(self, timeout: float | timedelta | None = None) -> None:
         """Join the party. Cancellation withdraws the attempt."""
         undo = _nothing if self.joined else partial(_leave_now, self.sync.leave)
         await self._bridge.wait(partial(self.sync.join, timeout), undo)
 
-    async def leave(self, timeout: float | None = None) -> None:
+    async def leave(self, timeout: float | timedelta | None = None) -> None:
         """Leave the party. If the task is cancelled, the handle leaves in the background."""
         await self._bridge.wait(partial(self.sync.leave, timeout), _nothing)
 
-    async def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
+    async def members(self, *, linearizable: bool = False, timeout: float | timedelta | None = None) -> dict[str, Any]:
         """Return a dict that maps each party member's name to its value, read at a single revision."""
         return await self._bridge.request(partial(self.sync.members, linearizable=linearizable), timeout)
 
@@ -72,15 +75,15 @@ class Barrier:
     def name(self) -> str:
         return self.sync.name
 
-    async def create(self, timeout: float | None = None) -> bool:
+    async def create(self, timeout: float | timedelta | None = None) -> bool:
         """Create the barrier. Returns False if it already exists."""
         return await self._bridge.request(self.sync.create, timeout)
 
-    async def remove(self, timeout: float | None = None) -> bool:
+    async def remove(self, timeout: float | timedelta | None = None) -> bool:
         """Remove the barrier, which releases all waiters. Returns False if it did not exist."""
         return await self._bridge.request(self.sync.remove, timeout)
 
-    async def wait(self, timeout: float | None = None) -> bool:
+    async def wait(self, timeout: float | timedelta | None = None) -> bool:
         """Wait until the barrier is removed. Returns False after `timeout` seconds; -1 waits forever."""
         return await self._bridge.wait(partial(self.sync.wait, timeout))
 
@@ -100,14 +103,14 @@ class DoubleBarrier:
     def count(self) -> int:
         return self.sync.count
 
-    async def enter(self, timeout: float | None = None) -> bool:
+    async def enter(self, timeout: float | timedelta | None = None) -> bool:
         """Wait until `count` participants have arrived. Returns False after `timeout` seconds (-1 waits forever).
 
         If the task is cancelled, this participant withdraws, or leaves the round if the round has just started.
         """
         return await self._bridge.wait(partial(self.sync.enter, timeout), partial(_leave_now, self.sync.leave))
 
-    async def leave(self, timeout: float | None = None) -> bool:
+    async def leave(self, timeout: float | timedelta | None = None) -> bool:
         """Leave the barrier, and wait until all other participants have left.
 
         Returns False after `timeout` seconds (-1 waits forever). If the task is cancelled, this participant leaves in
@@ -138,11 +141,11 @@ class Counter:
         """Return the value with a non-linearizable read, which may miss recent increments by other processes."""
         return await self._bridge.query(lambda: self.sync.value)
 
-    async def get(self, *, timeout: float | None = None) -> int:
+    async def get(self, *, timeout: float | timedelta | None = None) -> int:
         """Return the value with a linearizable read."""
         return await self._bridge.request(self.sync.get, timeout)
 
-    async def add(self, n: int = 1, *, timeout: float | None = None) -> int:
+    async def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `n` atomically, and return the sum. A cancelled call may still take effect."""
         return await self._bridge.request(partial(self.sync.add, n), timeout)
 

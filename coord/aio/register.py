@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -28,31 +29,33 @@ class Register:
     def name(self) -> str:
         return self.sync.name
 
-    async def get(self, default: Any = None, *, timeout: float | None = None) -> Any:
+    async def get(self, default: Any = None, *, timeout: float | timedelta | None = None) -> Any:
         """Return the register's value, or `default` if the register is empty."""
         return await self._bridge.request(partial(self.sync.get, default), timeout)
 
-    async def entry(self, *, timeout: float | None = None) -> RegisterEntry | None:
+    async def entry(self, *, timeout: float | timedelta | None = None) -> RegisterEntry | None:
         """Return the register's value and version, or None if the register is empty."""
         return await self._bridge.request(self.sync.entry, timeout)
 
-    async def set(self, value: Value, *, timeout: float | None = None) -> int:
+    async def set(self, value: Value, *, timeout: float | timedelta | None = None) -> int:
         """Set the value, and return the version."""
         return await self._bridge.request(partial(self.sync.set, value), timeout)
 
-    async def compare_and_set(self, value: Value, *, version: int, timeout: float | None = None) -> int:
+    async def compare_and_set(self, value: Value, *, version: int, timeout: float | timedelta | None = None) -> int:
         """Set the value if the register is at `version`, and return the new version. Otherwise raise Conflict."""
         return await self._bridge.request(partial(self.sync.compare_and_set, value, version=version), timeout)
 
-    async def increment(self, amount: int = 1, *, timeout: float | None = None) -> int:
+    async def increment(self, amount: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Add `amount` to the register's integer value, and return the sum."""
         return await self._bridge.request(partial(self.sync.increment, amount), timeout)
 
-    async def delete(self, *, version: int | None = None, timeout: float | None = None) -> bool:
+    async def delete(self, *, version: int | None = None, timeout: float | timedelta | None = None) -> bool:
         """Delete the register's value, and return whether a value existed."""
         return await self._bridge.request(partial(self.sync.delete, version=version), timeout)
 
-    async def update(self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | None = None) -> Any:
+    async def update(
+        self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> Any:
         """Set the value to `fn(value)`, and return it. `fn` may be a coroutine function, and may run more than once."""
         return await self._bridge.update(partial(self.sync.update, default=default), fn, timeout)
 

@@ -10,9 +10,9 @@ import math
 import signal
 import weakref
 from asyncio import AbstractEventLoop, CancelledError
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from contextvars import Context
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,7 +25,7 @@ from coord._platform.callbacks import check_result
 from coord._platform.event_loops import schedule_on_loop
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
-from coord.aio.jobs import AsyncJob, async_methods, execute
+from coord.aio.jobs import AsyncJobDecorator, async_methods, execute
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -61,7 +61,7 @@ _pings: weakref.WeakKeyDictionary[Loop, _Ping] = weakref.WeakKeyDictionary()
 
 
 class _AsyncSchedule(Schedule):
-    def __init__(self, bridge: Bridge, name: str, when: str | float, **options: Any) -> None:
+    def __init__(self, bridge: Bridge, name: str, when: str | float | timedelta, **options: Any) -> None:
         super().__init__(bridge.caller, name, when, **options)
         self._callbacks = bridge.callbacks
 
@@ -111,13 +111,13 @@ async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:
 
 
 def schedule(
-    bridge: Bridge, name: str, when: str | float, *, replace: bool = False, **options: Any
-) -> Callable[[Callable[..., Awaitable[T]]], AsyncJob[T]]:
+    bridge: Bridge, name: str, when: str | float | timedelta, *, replace: bool = False, **options: Any
+) -> AsyncJobDecorator:
     """Implement `coord.aio.Coordinator.schedule`."""
     check_flag("replace", replace)
     declared = _AsyncSchedule(bridge, name, when, **options)
 
-    def decorate(fn: Callable[..., Awaitable[T]]) -> AsyncJob[T]:
+    def decorate(fn: Any) -> Any:
         function = Decorated(fn, "schedule", INJECTED, declared.name, asynchronous=True)
 
         async def run(*arguments: Any, due: datetime | None = None, **keywords: Any) -> JobRun:
@@ -133,7 +133,7 @@ def schedule(
             return (await run(*arguments, **keywords)).result
 
         bridge.callbacks.bind()
-        decorated: AsyncJob[T] = function.wrap(call, run, **async_methods(bridge, declared.job.controls))
+        decorated = function.wrap(call, run, **async_methods(bridge, declared.job.controls))
         declare(declared, function, decorated, replace)
         return decorated
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from functools import partial
 
+from coord._durations import in_seconds
 from coord._features import session
 from coord._platform.event_loops import running_event_loop
 from coord.aio.bridge import Bridge
@@ -35,9 +37,9 @@ class Session(session.Session):
         self._bridge.sync.session.on_change(self._bridge.callbacks.queued(fn, "on_change"))
         return fn
 
-    def beat(self, within: float | None = None) -> None:
+    def beat(self, within: float | timedelta | None = None) -> None:
         """Send an application heartbeat. The next heartbeat must follow within `within` seconds."""
-        beat = partial(self._bridge.sync.session.beat, within)
+        beat = partial(self._bridge.sync.session.beat, in_seconds(within, "within"))
         if not self._deferred(beat):
             beat()
 

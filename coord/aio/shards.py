@@ -6,13 +6,16 @@ task.
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
+from coord._features import guesses
 from coord._features.recipes.shards import handle
 from coord.aio.bridge import Bridge
 from coord.aio.election import Hook, elected_hook
 
 
+@guesses.no_decorator("@shards.on_assigned")
 class Shards:
     """The async version of `coord.Shards`. Each item that this process owns runs as a task on the event loop."""
 
@@ -33,7 +36,7 @@ class Shards:
         self.sync.on_assigned(elected_hook(self._bridge, fn, "on_assigned"))
         return fn
 
-    async def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
+    async def owners(self, *, timeout: float | timedelta | None = None) -> dict[Any, str | None]:
         """Return a dict that maps each item to its owner's name, or to None. Raises Unavailable on timeout."""
         return await self._bridge.request(self.sync.owners, timeout)
 

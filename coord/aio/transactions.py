@@ -10,10 +10,12 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, Literal, TypeVar
 
 from coord._consensus.machine.values import Value
+from coord._features import guesses
 from coord._features.transactions import registry, three_phase, transaction
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import Participant
@@ -87,6 +89,7 @@ class _OnThread(ConfigChanges, Generic[Sync]):
             raise
 
 
+@guesses.only_async_with
 class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
     """The async version of `coord.DistributedTransaction`. Use it in an `async with` block.
 
@@ -114,6 +117,7 @@ class DistributedTransaction(_OnThread[transaction.DistributedTransaction]):
         return await self._step(self.sync.commit)
 
 
+@guesses.only_async_with
 class ThreePhaseTransaction(_OnThread[three_phase.ThreePhaseTransaction]):
     """The async version of `coord.ThreePhaseTransaction`. Use it in an `async with` block.
 
@@ -166,7 +170,7 @@ class Transactions:
             connect = self._connections.blocking(connect, mode)
         self.sync.register(name, connect=connect, mode=mode, work=work)
 
-    async def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
+    async def in_doubt(self, *, timeout: float | timedelta | None = None) -> list[TransactionStatus]:
         """Return the unfinished transactions, oldest first."""
         return await self._bridge.request(self.sync.in_doubt, timeout)
 
@@ -177,7 +181,7 @@ class Transactions:
         """
         return await self._bridge.query(self.sync.blocked)
 
-    async def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
+    async def status(self, id: str, *, timeout: float | timedelta | None = None) -> TransactionStatus:
         """Return a transaction's status as recorded by the group."""
         return await self._bridge.request(partial(self.sync.status, id), timeout)
 
@@ -187,7 +191,7 @@ class Transactions:
         *,
         outcome: Literal["committed", "aborted"] | None = None,
         finished: Sequence[str] = (),
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> TransactionStatus:
         """Finish all branches of a transaction, and return its status. An undecided transaction is aborted."""
         return await self._bridge.request(partial(self.sync.resolve, id, outcome=outcome, finished=finished), timeout)

@@ -22,6 +22,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from typing import Any, TypeVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -29,6 +30,7 @@ from tooz import ToozError, coordination, locking, utils
 from tooz.coordination import CoordinationDriverCachedRunWatchers, CoordinationDriverWithExecutor
 
 from coord._consensus.security.keys import Keys
+from coord._durations import in_seconds
 from coord._features.config_map import ABSENT, ConfigMap
 from coord._features.hold import Hold
 from coord._features.lock import Lock
@@ -219,8 +221,8 @@ class CoordDriver(CoordinationDriverCachedRunWatchers, CoordinationDriverWithExe
 
     # -- leaders
 
-    def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        result: list[Any] = super().run_watchers(timeout)
+    def run_watchers(self, timeout: float | timedelta | None = None) -> list[Any]:
+        result: list[Any] = super().run_watchers(in_seconds(timeout))
         self.run_elect_coordinator()
         return result
 
@@ -269,9 +271,11 @@ class CoordLock(locking.Lock):  # type: ignore[misc]
         #: The current holds, each with the lock's break count at the time it was acquired.
         self._holds: list[tuple[Hold, int]] = []
 
-    def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
-        blocking, timeout = utils.convert_blocking(blocking, timeout)
-        deadline = float("inf") if timeout is None else time.monotonic() + timeout
+    def acquire(
+        self, blocking: bool | float = True, shared: bool = False, timeout: float | timedelta | None = None
+    ) -> bool:
+        blocking, seconds = utils.convert_blocking(blocking, in_seconds(timeout))
+        deadline = float("inf") if seconds is None else time.monotonic() + seconds
         with translated():
             while True:
                 broken = self._broken()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any, Protocol
@@ -15,6 +16,7 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.core import Core
 from coord._consensus.raft.roles import LEADER
+from coord._durations import in_seconds
 from coord._features.calls.caller import caller_of
 from coord._features.pickles import publish
 from coord._member.replica import Replica, member_of
@@ -97,7 +99,7 @@ class Group:
         seed: int = 0,
         virtual: bool = False,
         loss: float = 0.0,
-        delay: float | None = None,
+        delay: float | timedelta | None = None,
         trace: Callable[[str], None] | None = None,
     ) -> None:
         """names: an odd number of member names. Defaults to a, b, c and so on.
@@ -185,7 +187,7 @@ class Group:
         self._check_open()
         return [self._nodes[name] for name in self.names if self._runs(name)]
 
-    def leader(self, timeout: float = DEFAULT_TIMEOUT) -> Node:
+    def leader(self, timeout: float | timedelta = DEFAULT_TIMEOUT) -> Node:
         """Wait for a leader, and return its node.
 
         The leader must be able to serve requests, and all reachable members must follow it.
@@ -194,7 +196,7 @@ class Group:
         # It may have lost its leadership again by now; then the last leader found is as good an answer as any.
         return self._nodes[self._found]
 
-    def followers(self, timeout: float = DEFAULT_TIMEOUT) -> list[Node]:
+    def followers(self, timeout: float | timedelta = DEFAULT_TIMEOUT) -> list[Node]:
         """Wait until there is a leader, and return the nodes that follow it."""
         leader = self.leader(timeout)
         return [self._nodes[name] for name in self._unpaused() if self._core(name).leader == leader.name != name]
@@ -295,17 +297,17 @@ class Group:
         return self._delay
 
     @delay.setter
-    def delay(self, seconds: float) -> None:
+    def delay(self, seconds: float | timedelta) -> None:
         self._set_conditions(self._loss, seconds)
 
-    def lose_lock_now(self, member: str | Node, timeout: float = DEFAULT_TIMEOUT) -> None:
+    def lose_lock_now(self, member: str | Node, timeout: float | timedelta = DEFAULT_TIMEOUT) -> None:
         """End the member's session immediately, so that it loses its locks, leaderships and ephemeral keys.
 
         The member is otherwise unaffected, and soon opens a new session if it is running. Returns once the leader and
         every member that it can reach know that the session has ended. A partitioned or paused member finds out later.
         """
         name = self._known(member)
-        deadline = self.now + timeout
+        deadline = self.now + in_seconds(timeout)
         while True:
             leader = self.leader(max(0.0, deadline - self.now))
             replica = member_of(caller_of(leader).running_loop())
@@ -319,7 +321,9 @@ class Group:
 
     # -- time
 
-    def wait_until(self, condition: Callable[[], Any], timeout: float = DEFAULT_TIMEOUT, what: str = "") -> Any:
+    def wait_until(
+        self, condition: Callable[[], Any], timeout: float | timedelta = DEFAULT_TIMEOUT, what: str = ""
+    ) -> Any:
         """Wait until `condition()` returns a true value, and return that value.
 
         The condition is checked after any activity of a member, and may be slow. Raises TimeoutError with the state of
@@ -333,25 +337,27 @@ class Group:
             found[:] = [check_result(condition(), "wait_until")]
             return bool(found[0])
 
+        timeout = in_seconds(timeout)
         if not self._runtime.wait(poll, timeout):
             raise TimeoutError(
                 f"Timed out after {timeout:g} s waiting for {what or 'the condition'}.\n{self.describe()}"
             )
         return found[0]
 
-    def wait_converged(self, timeout: float = DEFAULT_TIMEOUT) -> str:
+    def wait_converged(self, timeout: float | timedelta = DEFAULT_TIMEOUT) -> str:
         """Wait until every running member has applied the leader's whole log. Returns their common state hash."""
         state_hash: str = self.wait_until(self._find_hash, timeout, "all running members to converge")
         return state_hash
 
-    def run(self, seconds: float) -> None:
+    def run(self, seconds: float | timedelta) -> None:
         """Advance virtual time by `seconds`. Can replace `time.sleep` in the code under test."""
         self._virtual_only("run()", "wait for a specific condition with wait_until()")
+        seconds = in_seconds(seconds, "seconds")
         if not seconds >= 0:
             raise ValueError(f"seconds must not be negative, because time can only move forward; got {seconds!r}.")
         self._runtime.wait(lambda: False, seconds)
 
-    def after(self, seconds: float, action: Callable[..., Any], *arguments: Any) -> None:
+    def after(self, seconds: float | timedelta, action: Callable[..., Any], *arguments: Any) -> None:
         """Call `action(*arguments)` after `seconds` of virtual time, even in the middle of a blocking call.
 
         An example is `group.after(0.5, group.kill, "a")`. An exception from `action` propagates to the call that is
@@ -359,7 +365,7 @@ class Group:
         """
         self._virtual_only("after()", "use a threading.Timer, or make the blocking call in another thread")
         assert isinstance(self._runtime, VirtualTimeRuntime)
-        self._runtime.simulation.timeline.after(seconds, _checked(action, "after"), *arguments)
+        self._runtime.simulation.timeline.after(in_seconds(seconds, "seconds"), _checked(action, "after"), *arguments)
 
     def describe(self) -> str:
         """Return the state of the group as multi-line text. Never blocks."""
@@ -381,7 +387,8 @@ class Group:
         applied = self._replica(name).machine.applied_index
         return f"{'paused; ' if name in self._paused else ''}{role}, term {core.term}, applied {applied}"
 
-    def _set_conditions(self, loss: float, delay: float) -> None:
+    def _set_conditions(self, loss: float, delay: float | timedelta) -> None:
+        delay = in_seconds(delay, "delay")
         if not 0 <= loss <= 1:
             raise ValueError(f"loss must be a fraction from 0 to 1, got {loss!r}.")
         if not 0 <= delay < float("inf"):

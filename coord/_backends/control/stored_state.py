@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import cast
 
 from coord._client.view import ConfigReader, GroupView, LockFacts
@@ -43,7 +44,11 @@ class StoredView:
 
 class _StoredCaller(Caller):
     def config_as_of(
-        self, linearizable: bool, timeout: float | None, max_age: float | None = None, min_revision: int | None = None
+        self,
+        linearizable: bool,
+        timeout: float | timedelta | None,
+        max_age: float | timedelta | None = None,
+        min_revision: int | None = None,
     ) -> ConfigReader:
         if linearizable:
             self.running_loop()

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, runtime_checkable
 
 from coord._client.conditions import RESPONSE_SECONDS
@@ -17,6 +18,7 @@ from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.view import ConfigReader, GroupView
 from coord._consensus.machine.commands import WINDOW
+from coord._durations import in_seconds
 from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.serving import Serving
@@ -246,12 +248,13 @@ class Caller:
         """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
         return self.start_pending or self.pid != os.getpid()
 
-    def try_start(self, timeout: float | None) -> tuple[bool, float | None]:
+    def try_start(self, timeout: float | timedelta | None) -> tuple[bool, float | None]:
         """Start the coordinator if its startup was deferred until first use. Every call with a timeout does this first.
 
         Returns whether it started in time, and what is left of `timeout`. The special timeouts 0 and -1 are returned
         unchanged. After a timeout, the start continues in the background. Raises the error of a failed start.
         """
+        timeout = in_seconds(timeout)
         if os.getpid() != self.pid:
             forks.run_missed_hooks()
         if not self.start_pending or self.starter is None:
@@ -261,10 +264,10 @@ class Caller:
         left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
         return started, timeout if seconds in (0, math.inf) else left
 
-    def await_start(self, timeout: float | None) -> float | None:
+    def await_start(self, timeout: float | timedelta | None) -> float | None:
         """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
         if not self.start_pending and self.pid == os.getpid():
-            return timeout
+            return None if timeout is None else in_seconds(timeout)
         started, left = self.try_start(timeout)
         if not started:
             raise self.still_starting()
@@ -341,7 +344,7 @@ class Caller:
         if feature in self.unsupported:
             raise Unsupported(self.unsupported[feature])
 
-    def deadline(self, loop: Loop, timeout: float | None) -> float:
+    def deadline(self, loop: Loop, timeout: float | timedelta | None) -> float:
         return loop.clock() + self._seconds(timeout)
 
     def read_deadline(self, loop: Loop, timeout: float | None) -> float:
@@ -351,7 +354,7 @@ class Caller:
         """
         return loop.clock() + max(self._seconds(timeout), RESPONSE_SECONDS if loop.engine.is_sole_voter else 0.0)
 
-    def require_time(self, timeout: float | None) -> None:
+    def require_time(self, timeout: float | timedelta | None) -> None:
         """Raise Unavailable if the timeout is 0, which leaves no time to wait for the outcome of a request."""
         if self._seconds(timeout) == 0:
             self.await_start(timeout)
@@ -375,8 +378,8 @@ class Caller:
         if (refusal := own.refusal) is not None:
             raise copy_error(refusal)
 
-    def _seconds(self, timeout: float | None) -> float:
-        seconds = self.default_timeout if timeout is None else timeout
+    def _seconds(self, timeout: float | timedelta | None) -> float:
+        seconds = self.default_timeout if timeout is None else in_seconds(timeout)
         is_number = type(seconds) is float or (isinstance(seconds, int | float) and not isinstance(seconds, bool))
         if not is_number or not seconds >= 0:
             raise ValueError(
@@ -396,8 +399,8 @@ class Caller:
     def config_as_of(
         self,
         linearizable: bool,
-        timeout: float | None,
-        max_age: float | None = None,
+        timeout: float | timedelta | None,
+        max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> ConfigReader:
         """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
@@ -407,12 +410,12 @@ class Caller:
         self.deadline(loop, timeout)
         loop.check()
         if max_age is not None:
-            check_max_age(max_age)
+            check_max_age(max_age := in_seconds(max_age, "max_age"))
         if min_revision is not None:
             check_revision(min_revision)
         return self.view.config_as_of(linearizable, timeout, max_age, min_revision)
 
-    def propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+    def propose(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None) -> Any:
         """Send a command and return the state machine's reply.
 
         Raises Unavailable if the command will never take effect, and OutcomeUnknown if it was sent but timed out.
@@ -422,7 +425,7 @@ class Caller:
         steps.run(steps.write(self, loop, maker, arguments, timeout, replies, loop.waiter, self.inline_write, False))
         return replies[-1]
 
-    def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None) -> Any:
+    def write(self, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None) -> Any:
         """Propose a config write. If undecided transactions have locked its keys, wait for them and retry the write."""
         timeout, loop = self.await_start(timeout), self.running_loop()
         replies: list[Any] = []
@@ -430,7 +433,7 @@ class Caller:
         return replies[-1]
 
     def propose_async(
-        self, maker: Maker, arguments: tuple[Any, ...], timeout: float | None, convert: Callable[[Any], Any]
+        self, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None, convert: Callable[[Any], Any]
     ) -> Future[Any]:
         """Propose a command and return a future. `convert` runs on the loop's thread and turns the reply into the
         result."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, SupportsFloat
 
 from coord._client.moved import moved
@@ -14,6 +15,7 @@ from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
+from coord._durations import in_seconds
 from coord._platform.strings import plain
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 
@@ -42,18 +44,21 @@ class Entry:
     expires: float | None = field(default=None, compare=False)
 
 
-def put_arguments(key: str, value: Value, ephemeral: bool, ttl: float | None) -> tuple[str, bytes, bool, int]:
+def put_arguments(
+    key: str, value: Value, ephemeral: bool, ttl: float | timedelta | None
+) -> tuple[str, bytes, bool, int]:
     commands.check_key(key)
     encoded = encode_value(value, f'config["{key}"]')
     return key, encoded, bool(ephemeral), 0 if ttl is None else _nanoseconds(ttl)
 
 
-def renew_arguments(key: str, ttl: float, revision: int | None) -> tuple[str, int, int]:
+def renew_arguments(key: str, ttl: float | timedelta, revision: int | None) -> tuple[str, int, int]:
     commands.check_key(key)
     return key, _nanoseconds(ttl), commands.ANY if revision is None else check_revision(revision)
 
 
-def _nanoseconds(ttl: float) -> int:
+def _nanoseconds(ttl: float | timedelta) -> int:
+    ttl = in_seconds(ttl, "ttl")
     if not (isinstance(ttl, int | float) and 0 < ttl < 1e9):
         raise ValueError(f"ttl={ttl!r} is invalid. Pass a positive number of seconds that is less than a billion.")
     return max(1, int(ttl * NANOSECONDS))

@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import re
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from coord._durations import in_seconds
 from coord._features.fencing.memory import MemoryStore
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
@@ -48,7 +50,7 @@ class FenceGuard:
         database: str | os.PathLike[str] | sqlite3.Connection,
         table: str = "coord_fence",
         *,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> FenceGuard:
         """Create a guard that stores tokens in `table` of an SQLite database. The table is created on first use.
 
@@ -71,7 +73,7 @@ class FenceGuard:
                 raise ConfigurationError("timeout cannot be used with a connection. Pass it to sqlite3.connect().")
             guard._store = SqliteConnectionStore(database, table)
         elif isinstance(database, (str, os.PathLike)):
-            guard._store = SqliteFileStore(database, table, TIMEOUT if timeout is None else timeout)
+            guard._store = SqliteFileStore(database, table, TIMEOUT if timeout is None else in_seconds(timeout))
         else:
             raise TypeError(
                 f"database must be a path or a sqlite3.Connection, not {type(database).__name__}. "

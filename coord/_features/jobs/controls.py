@@ -6,10 +6,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from datetime import datetime, tzinfo
+from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import Any
 
+from coord._durations import in_seconds
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.checks import NAME_BYTES_MAX, check_name, timeout_seconds
@@ -34,15 +35,17 @@ class JobControls:
     def methods(self) -> dict[str, Callable[..., Any]]:
         return {"pause": self.pause, "resume": self.resume, "trigger": self.trigger, "last_success": self.last_success}
 
-    def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+    def pause(self, duration: float | timedelta | None = None, *, reason: str = "", name: str | None = None) -> None:
         name, store = self._resolve(name), CoordinatorStore(self._caller)
-        operations.pause(store, name, store.name, duration, reason)
+        operations.pause(store, name, store.name, in_seconds(duration, "duration"), reason)
 
     def resume(self, *, name: str | None = None) -> bool:
         name, store = self._resolve(name), CoordinatorStore(self._caller)
         return operations.resume(store, name, store.name)
 
-    def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+    def trigger(
+        self, *, due: datetime | None = None, again: bool = False, timeout: float | timedelta | None = -1
+    ) -> JobRun:
         name, store = self._name, CoordinatorStore(self._caller)
         if not isinstance(name, str) or name not in SCHEDULE_NAMES.get(self._caller):
             if self._zone is not None:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta, timezone, tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
+from zoneinfo import ZoneInfo
 
 from coord._consensus.wire.job_summary import summarize
 from coord._consensus.wire.schedule_summary import declared_in
 from coord._consensus.wire.timetable import SCHEDULES, SERVING, Timetable, period_key
+from coord._durations import in_seconds
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.checks import NAME_BYTES_MAX, check_name
@@ -52,18 +54,19 @@ class Schedule:
         self,
         caller: Caller,
         name: str,
-        when: str | float,
+        when: str | float | timedelta,
         *,
-        tz: str,
-        grace: float | None,
-        retry: float | None,
-        jitter: float = 0,
+        tz: str | tzinfo,
+        grace: float | timedelta | None,
+        retry: float | timedelta | None,
+        jitter: float | timedelta = 0,
         immediately: bool = False,
         **options: Any,
     ) -> None:
         """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
-        self.timetable = Timetable(when, tz)
+        self.timetable = Timetable(in_seconds(when, "when"), _zone_name(tz))
+        grace, jitter = in_seconds(grace, "grace"), in_seconds(jitter, "jitter")
         check_duration("grace", grace)
         options["zone"] = self.timetable.zone
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
@@ -241,6 +244,20 @@ def check_flag(what: str, value: object) -> bool:
     if not isinstance(value, bool):
         raise ConfigurationError(f"{what}={value!r:.100} is invalid. Pass True or False.")
     return value
+
+
+def _zone_name(tz: str | tzinfo) -> str:
+    """Return the name under which the group stores a time zone. `Timetable` validates it."""
+    if not isinstance(tz, tzinfo):
+        return tz
+    if tz == timezone.utc:
+        return "UTC"
+    if isinstance(tz, ZoneInfo) and tz.key is not None:
+        return tz.key
+    raise ConfigurationError(
+        f"tz={tz!r:.100} has no IANA name, so other workers could not load it. Pass a name such as 'Europe/Berlin', a "
+        "ZoneInfo with such a name, or timezone.utc."
+    )
 
 
 def _check_jitter(jitter: object, timetable: Timetable) -> float:

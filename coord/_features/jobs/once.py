@@ -5,6 +5,9 @@ outage therefore still happens if the period is not over, and the next call take
 worker dies after doing the work but before recording it, the job runs twice.
 """
 
+# See `coord._features.signatures`.
+# mypy: disable-error-code="overload-cannot-match, overload-overlap"
+
 from __future__ import annotations
 
 import os
@@ -12,10 +15,12 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
-from datetime import datetime, tzinfo
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from datetime import datetime, timedelta, tzinfo
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.wire.job_summary import summarize
+from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.held_work import working_under
@@ -38,38 +43,56 @@ from coord._features.jobs.records import (
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, check_delay
+from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from coord._features import signatures as types
     from coord._features.calls.caller import Caller
     from coord._features.config_map import ConfigMap
     from coord._features.hold import Hold
 
 _log = Log("coord.jobs")
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 _ATTEMPTS_MAX = 1_000_000
 
 
-class Job(Protocol[T_co]):
-    """A function decorated with `Coordinator.once` or `Coordinator.schedule`."""
+class Job(Protocol[JobResult, JobParameters]):
+    """A function decorated with `Coordinator.once` or `Coordinator.schedule`.
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> T_co | None:
-        """Run the job unless it has already completed for the current period.
+    A call runs the job unless it has already completed for the current period. It returns the function's result, or
+    None if it did not run the function. Pass `key="..."`, or `due=...` for a schedule, to run a different period.
 
-        Returns the function's result, or None if this call did not run the function. Pass `key="..."` to run a
-        different period.
-        """
-        ...
+    In annotations, write `Job`, `Job[Result]` or `Job[Result, [Parameter, ...]]`.
+    """
 
-    #: Like a call, but returns a `JobRun`.
-    run: Callable[..., JobRun]
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)  # type parameters have no defaults before Python 3.13
 
-    def pause(self, duration: float | None = None, *, reason: str = "", name: str | None = None) -> None:
+    @overload
+    def __call__(self, *arguments: JobParameters.args, **keywords: JobParameters.kwargs) -> JobResult | None: ...
+    @overload
+    def __call__(self, *arguments: Any, key: str | None, **keywords: Any) -> JobResult | None: ...
+    @overload
+    def __call__(self, *arguments: Any, due: datetime | None, **keywords: Any) -> JobResult | None: ...
+    def __call__(self, *arguments: Any, **keywords: Any) -> JobResult | None:
+        """Run the job, and return its result or None."""
+
+    @overload
+    def run(self, *arguments: JobParameters.args, **keywords: JobParameters.kwargs) -> JobRun: ...
+    @overload
+    def run(self, *arguments: Any, key: str | None, **keywords: Any) -> JobRun: ...
+    @overload
+    def run(self, *arguments: Any, due: datetime | None, **keywords: Any) -> JobRun: ...
+    def run(self, *arguments: Any, **keywords: Any) -> JobRun:
+        """Run the job like a call, but return a `JobRun`."""
+
+    def pause(self, duration: float | timedelta | None = None, *, reason: str = "", name: str | None = None) -> None:
         """Prevent new runs in all workers, for `duration` seconds or until `resume`. A run in progress continues.
 
         The pause survives restarts. If the job's name is a function, pass the `name` to pause. Waits for the group, and
@@ -81,7 +104,9 @@ class Job(Protocol[T_co]):
         """End a pause, and return whether the job was paused. Waits and raises like `pause`."""
         ...
 
-    def trigger(self, *, due: datetime | None = None, again: bool = False, timeout: float | None = -1) -> JobRun:
+    def trigger(
+        self, *, due: datetime | None = None, again: bool = False, timeout: float | timedelta | None = -1
+    ) -> JobRun:
         """Have a serving worker run this schedule now, and wait for the run. The result has no return value.
 
         The run starts even if the job is paused, is in its retry delay or has no attempts left.
@@ -106,6 +131,42 @@ class Job(Protocol[T_co]):
         ...
 
 
+class _MethodJob(Job[JobResult, ...], Protocol[JobResult, JobParameters]):
+    """A job that is a method. `JobParameters` lacks `self`."""
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Job[JobResult, ...]: ...
+    @overload
+    def __get__(self, instance: object, owner: type, /) -> Job[JobResult, JobParameters]: ...
+
+
+class JobDecorator(Protocol):
+    """The decorator that `once` and `schedule` return. See `coord._features.signatures`."""
+
+    @overload
+    def __call__(self, fn: types.Takes[Hold, T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Takes[datetime, T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key0[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key1[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key2[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key3[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Key4[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.ClassMethod[T], /) -> Job[T, ...]: ...
+    @overload
+    def __call__(self, fn: types.Method[P, T, Unpack[types.Types]], /) -> _MethodJob[T, P]: ...
+    @overload
+    def __call__(self, fn: types.Positional[P, T, Unpack[types.Types]], /) -> Job[T, P]: ...
+    @overload
+    def __call__(self, fn: Callable[..., T], /) -> Job[T, ...]: ...
+
+
 class JobSettings:
     """The validated arguments of `Coordinator.once`.
 
@@ -120,19 +181,21 @@ class JobSettings:
         *,
         key: str | Callable[[], Any],
         on_busy: str = "skip",
-        timeout: float | None = -1,
+        timeout: float | timedelta | None = -1,
         attempts: int | None = None,
-        retry: float = RETRY_SECONDS,
-        keep: float = KEEP_SECONDS,
+        retry: float | timedelta = RETRY_SECONDS,
+        keep: float | timedelta = KEEP_SECONDS,
         backoff: bool = False,
-        time_limit: float | None = None,
-        lock_delay: float | None = None,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         zone: tzinfo | None = None,
     ) -> None:
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
+        timeout, time_limit = in_seconds(timeout), in_seconds(time_limit, "time_limit")
+        retry, keep = in_seconds(retry, "retry"), in_seconds(keep, "keep")
         timeout_seconds(timeout, 0.0)
         if attempts is not None:
             check_number("attempts", attempts, 1, _ATTEMPTS_MAX)
@@ -142,7 +205,7 @@ class JobSettings:
                     f"{what}={seconds!r} is invalid. Pass a non-negative number of seconds that is less than a billion."
                 )
         check_duration("time_limit", time_limit)
-        check_delay(lock_delay)
+        lock_delay = check_delay(lock_delay)
         self.caller, self.controls = caller, JobControls(caller, self.name, zone)
         #: Only a schedule has a time zone.
         self._is_scheduled = zone is not None
@@ -204,13 +267,13 @@ class JobSettings:
         return report
 
 
-def once(caller: Caller, name: Name, **options: Any) -> Callable[[Callable[..., T]], Job[T]]:
+def once(caller: Caller, name: Name, **options: Any) -> JobDecorator:
     """Implement `Coordinator.once`."""
     job = JobSettings(caller, name, **options)
     if callable(job.key):
         check_sync(job.key, "once(key=...)")
 
-    def decorate(fn: Callable[..., T]) -> Job[T]:
+    def decorate(fn: Any) -> Any:
         function = Decorated(fn, "once", ("key", "hold"), job.name)
 
         def run(*arguments: Any, key: str | None = None, **keywords: Any) -> JobRun:
@@ -219,8 +282,7 @@ def once(caller: Caller, name: Name, **options: Any) -> Callable[[Callable[..., 
         def call(*arguments: Any, **keywords: Any) -> Any:
             return run(*arguments, **keywords).result
 
-        decorated: Job[T] = function.wrap(call, run, **job.controls.methods())
-        return decorated
+        return function.wrap(call, run, **job.controls.methods())
 
     return decorate
 

@@ -5,18 +5,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from coord._features.callables import Decorated
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs.controls import SCHEDULE_NAMES
 from coord._features.jobs.definition import DECLARED, Schedule, check_flag
 from coord._features.jobs.invocation import JOB_NAMES
-from coord._features.jobs.once import Job, execute
+from coord._features.jobs.once import JobDecorator, execute
 from coord._features.jobs.records import JobRun
 from coord._features.jobs.timer import TIMER, refresh
 from coord._platform.logs import Log
@@ -28,7 +27,6 @@ if TYPE_CHECKING:
 
 _log = Log("coord.jobs")
 
-T = TypeVar("T")
 
 #: The parameters that a scheduled function may ask for.
 INJECTED = "due", "hold"
@@ -36,13 +34,13 @@ _ACTIVITY = "schedules"
 
 
 def schedule(
-    caller: Caller, name: str, when: str | float, *, replace: bool = False, **options: Any
-) -> Callable[[Callable[..., T]], Job[T]]:
+    caller: Caller, name: str, when: str | float | timedelta, *, replace: bool = False, **options: Any
+) -> JobDecorator:
     """Implement `Coordinator.schedule`."""
     check_flag("replace", replace)
     declared = Schedule(caller, name, when, **options)
 
-    def decorate(fn: Callable[..., T]) -> Job[T]:
+    def decorate(fn: Any) -> Any:
         function = Decorated(fn, "schedule", INJECTED, declared.name)
 
         def run(*arguments: Any, due: datetime | None = None, **keywords: Any) -> JobRun:
@@ -56,7 +54,7 @@ def schedule(
         def call(*arguments: Any, **keywords: Any) -> Any:
             return run(*arguments, **keywords).result
 
-        decorated: Job[T] = function.wrap(call, run, **declared.job.controls.methods())
+        decorated = function.wrap(call, run, **declared.job.controls.methods())
         declare(declared, function, decorated, replace)
         return decorated
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 from weakref import WeakSet
@@ -51,7 +52,7 @@ class Barrier:
         self._config = ConfigMap(coordinator)
         self._key = f"coord/barrier/{name}"
 
-    def create(self, timeout: float | None = None) -> bool:
+    def create(self, timeout: float | timedelta | None = None) -> bool:
         """Create the barrier, or return False if it already exists. Idempotent. See `ConfigMap.put` for errors."""
         config, maker = self._config, self._caller.name
         try:
@@ -59,14 +60,14 @@ class Barrier:
         except Conflict:
             return False
 
-    def remove(self, timeout: float | None = None) -> bool:
+    def remove(self, timeout: float | timedelta | None = None) -> bool:
         """Remove the barrier and release all waiters, or return False if it does not exist.
 
         Idempotent. See `ConfigMap.delete` for errors.
         """
         return self._config.delete(self._key, timeout=timeout)
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: float | timedelta | None = None) -> bool:
         """Block until the barrier is removed, and return True. A removal counts even if the barrier is then recreated.
 
         Returns True immediately if the barrier does not exist. Returns False after `timeout` seconds if it still exists
@@ -148,7 +149,7 @@ class DoubleBarrier(Reconciler):
             self._condition = threading.Condition()
         self._reset()
 
-    def enter(self, timeout: float | None = None) -> bool:
+    def enter(self, timeout: float | timedelta | None = None) -> bool:
         """Wait until `count` participants have arrived, and return True when the round starts.
 
         Returns False if the round did not start within `timeout` seconds (-1 waits forever). In that case, no round
@@ -190,7 +191,7 @@ class DoubleBarrier(Reconciler):
                 self._set_mode(loop, _LEAVING, unless=(_OUT,))
             raise
 
-    def leave(self, timeout: float | None = None) -> bool:
+    def leave(self, timeout: float | timedelta | None = None) -> bool:
         """Leave the round, and return True once all its participants have left or died.
 
         Returns False if some are still inside after `timeout` seconds (-1 waits forever). This participant has then

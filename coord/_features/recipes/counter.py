@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 from coord._features.calls.caller import Caller, HasCaller, caller_of
@@ -37,11 +38,11 @@ class Counter:
         """
         return self._checked(self._config.get(self._key, self.default))
 
-    def get(self, *, timeout: float | None = None) -> int:
+    def get(self, *, timeout: float | timedelta | None = None) -> int:
         """Return the value with a linearizable read. May block, and raises Unavailable without a quorum."""
         return self._checked(self._config.get(self._key, self.default, linearizable=True, timeout=timeout))
 
-    def add(self, n: int = 1, *, timeout: float | None = None) -> int:
+    def add(self, n: int = 1, *, timeout: float | timedelta | None = None) -> int:
         """Atomically add `n`, which may be negative, and return the sum.
 
         Raises Unavailable if nothing was added, in which case a retry is safe. Raises OutcomeUnknown if `n` may have

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
@@ -162,7 +163,7 @@ class Party:
         self._prefix = f"coord/party/{name}/"
         self._value = encode_value(value)
 
-    def join(self, timeout: float | None = None) -> None:
+    def join(self, timeout: float | timedelta | None = None) -> None:
         """Join the party, and block until this coordinator is listed.
 
         On return, the coordinator is listed in its member's copy of the state and in every copy that is at least as
@@ -192,7 +193,7 @@ class Party:
                 "joined in time. The attempt is being withdrawn, but other processes may briefly see this member."
             )
 
-    def leave(self, timeout: float | None = None) -> None:
+    def leave(self, timeout: float | timedelta | None = None) -> None:
         """Leave the party. The coordinator stays in the party until all of its handles that joined have left.
 
         Does nothing if this handle has not joined or the coordinator has stopped. Raises OutcomeUnknown on timeout, in
@@ -215,7 +216,7 @@ class Party:
         rejoins."""
         return self._membership() is not None
 
-    def members(self, *, linearizable: bool = False, timeout: float | None = None) -> dict[str, Any]:
+    def members(self, *, linearizable: bool = False, timeout: float | timedelta | None = None) -> dict[str, Any]:
         """Return a dict of the party members' names and values, sorted by name and read at a single revision.
 
         With `linearizable`, the result includes every change that finished before this call. The call may then block,

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any, Literal
 
 from coord._client.loop import Loop
 from coord._consensus.machine.commands import fits
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord._consensus.security.permissions import TRANSACTIONS
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.transactions.participants.adapt import Mode, check_mode
 from coord._features.transactions.participants.base import BEST_EFFORT
@@ -96,7 +98,7 @@ class Transactions:
         if resource is new:
             self._caller.at_each_start(begin, f"the recovery of {name!r}")
 
-    def in_doubt(self, *, timeout: float | None = None) -> list[TransactionStatus]:
+    def in_doubt(self, *, timeout: float | timedelta | None = None) -> list[TransactionStatus]:
         """Return the unfinished transactions, oldest first.
 
         The list includes transactions in the state "intent", decided transactions with an unacknowledged branch, and
@@ -113,7 +115,7 @@ class Transactions:
         self._caller.require("transactions")
         return [status for status in self._unfinished_three_phase() if status.state == BLOCKED]
 
-    def status(self, id: str, *, timeout: float | None = None) -> TransactionStatus:
+    def status(self, id: str, *, timeout: float | timedelta | None = None) -> TransactionStatus:
         """Return the current status of a transaction. Raises ValueError if `id` is not a transaction ID.
 
         A three-phase commit is known only to its participants, and each participant returns its local view.
@@ -131,7 +133,7 @@ class Transactions:
         *,
         outcome: Literal["committed", "aborted"] | None = None,
         finished: Sequence[str] = (),
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
     ) -> TransactionStatus:
         """Resolve a transaction, and return its status.
 
@@ -175,8 +177,8 @@ class Transactions:
         loop = self._caller.running_loop()
         return unfinished_at(loop) if isinstance(loop.engine, Replica) else []
 
-    def _records(self, timeout: float | None) -> TransactionRecords:
-        records = TransactionRecords(self._caller, timeout)
+    def _records(self, timeout: float | timedelta | None) -> TransactionRecords:
+        records = TransactionRecords(self._caller, in_seconds(timeout))
         records.ledger.settle(records.deadline - records.left / 2)
         return records
 

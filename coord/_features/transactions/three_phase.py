@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
+from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
@@ -12,6 +13,7 @@ from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.paxos.commit_protocol import RECORDS_MAX
 from coord._consensus.paxos.operations import VALUE_BYTES_MAX
 from coord._consensus.paxos.three_phase import ABORT, COMMIT, YES
+from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.register import check_frames
 from coord._features.transactions.commit_hooks import run_commit_hooks
@@ -54,9 +56,9 @@ class ThreePhaseTransaction:
     """
 
     def __init__(
-        self, caller: Caller, transactions: Transactions, participants: Sequence[str], timeout: float | None
+        self, caller: Caller, transactions: Transactions, participants: Sequence[str], timeout: float | timedelta | None
     ) -> None:
-        self._caller, self._transactions, self._timeout = caller, transactions, timeout
+        self._caller, self._transactions, self._timeout = caller, transactions, in_seconds(timeout)
         # A handle that starts on first use is never a member, so do not start it just to check.
         member = None if caller.start_pending else caller.running_loop().engine
         if not isinstance(member, Replica) or member.registers.volatile:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import weakref
+from datetime import timedelta
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -32,7 +33,9 @@ class DistributedTransaction(Transaction):
     behaves like a `Transaction` and raises the same errors.
     """
 
-    def __init__(self, caller: Caller, config: ConfigMap, transactions: Transactions, timeout: float | None) -> None:
+    def __init__(
+        self, caller: Caller, config: ConfigMap, transactions: Transactions, timeout: float | timedelta | None
+    ) -> None:
         super().__init__(config, timeout)
         self._caller, self._transactions = caller, transactions
         self._commit: Commit | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -11,6 +12,7 @@ from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
+from coord._features import guesses
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import check_name, check_number
 from coord._features.election import check_stopping
@@ -31,6 +33,7 @@ Function = TypeVar("Function", bound=Callable[[Shard], object])
 _HANDLES: CallerVar[dict[str, Shards]] = CallerVar(dict, per_run=False)
 
 
+@guesses.no_decorator("@shards.on_assigned")
 class Shards:
     """A thread-safe handle that distributes items evenly among the live workers. Each item has at most one owner.
 
@@ -44,19 +47,16 @@ class Shards:
         *,
         count: int | None = None,
         prefix: str | None = None,
-        stop_timeout: float = 20.0,
+        stop_timeout: float | timedelta = 20.0,
         on_stuck: Literal["log", "abort"] | Callable[[Shard], object] = "log",
-        lock_delay: float | None = None,
+        lock_delay: float | timedelta | None = None,
     ) -> None:
         """Create a handle. See `Coordinator.shards` for the arguments."""
         self.name = check_name(name, "shard set", keys.NAME_BYTES_MAX)
         if "/" in self.name:
             raise ConfigurationError(f"The shard set name {name!r} cannot contain '/'. Use '-' or '.' instead.")
-        check_stopping(stop_timeout, on_stuck)
-        check_delay(lock_delay)
-        self._settings = ShardSettings(
-            self.name, _check_layout(count, prefix), float(stop_timeout), on_stuck, lock_delay
-        )
+        stop_timeout, lock_delay = check_stopping(stop_timeout, on_stuck), check_delay(lock_delay)
+        self._settings = ShardSettings(self.name, _check_layout(count, prefix), stop_timeout, on_stuck, lock_delay)
         self._caller = caller_of(coordinator)
         self._function: Callable[[Shard], object] | None = None
         self._worker: Worker | None = None
@@ -90,7 +90,7 @@ class Shards:
         caller.when_started(self._start, f"shards {self.name!r}", served=True)
         return fn
 
-    def owners(self, *, timeout: float | None = None) -> dict[Any, str | None]:
+    def owners(self, *, timeout: float | timedelta | None = None) -> dict[Any, str | None]:
         """Return a dict that maps each item to its owner's name, or to None if it has no owner. Items are in order.
 
         The result may be slightly stale, and a worker that died is listed until its session has ended. If the workers

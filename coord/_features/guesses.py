@@ -1,0 +1,132 @@
+"""Errors that lead from a common wrong guess at the API to the right spelling. Type checkers still reject the guess."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from inspect import signature
+from types import ModuleType
+from typing import Any, NoReturn, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+C = TypeVar("C", bound=type)
+
+_OPEN = 'Create one with `here = coord.open(data_dir="data")` or `coord.from_env(...)`'
+#: Names from other libraries, and from the handles of a coordinator.
+_SPELLINGS = {
+    name: spelling
+    for names, spelling in {
+        "get put delete update watch keys items compare_and_set": "here.config.{}(...)",
+        "set": "here.config.put(key, value)",
+        "kv store": "here.config",
+        "acquire release unlock mutex": "with here.lock(name)",
+        "semaphore": "here.lock(name, permits=3)",
+        "cron every interval periodic scheduled task job add_job": "@here.schedule(name, when)",
+        "is_leader leader elect": "here.election(name), or @here.on_leader",
+        "close shutdown disconnect": "here.stop()",
+        "run run_forever": "here.wait()",
+        "members": "here.cluster.members()",
+    }.items()
+    for name in names.split()
+}
+
+
+def coordinator_attribute(self: object, name: str) -> Any:
+    """The `__getattr__` of a coordinator."""
+    if name in _SPELLINGS:
+        raise AttributeError(f"A coordinator has no attribute {name!r}. Use {_SPELLINGS[name].format(name)}.")
+    return object.__getattribute__(self, name)  # raises the original error, which may come from a property
+
+
+def package_hint(name: str, coordinator: type) -> str:
+    """Return the remedy for the missing attribute `coord.<name>`, or "" if there is none."""
+    if name in ("aio", "contrib", "testing"):
+        return f"Add `import coord.{name}`, because `import coord` does not load it."
+    if name in ("config", "session") or (not name.startswith("_") and hasattr(coordinator, name)):
+        return f"It belongs to a Coordinator. {_OPEN}, and use `here.{name}`."
+    return f"{_OPEN}, and use {_SPELLINGS[name].format(name)}." if name in _SPELLINGS else ""
+
+
+class OldModule(ModuleType):
+    """The class of the module that `coord.lock` and `coord.watch` still name, for programs of the first release."""
+
+    def __call__(self, *arguments: object, **keywords: object) -> NoReturn:
+        raise TypeError(
+            f"Locks and watches belong to a Coordinator. {_OPEN}, and use `here.lock(name)` or "
+            "`here.config.watch(prefix)`."
+        )
+
+
+def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
+    """Decorate a method that is used as a decorator, so that it shows `example` if its arguments do not fit."""
+
+    def decorate(method: F) -> F:
+        @wraps(method)
+        def call(self: object, /, *arguments: Any, **keywords: Any) -> Any:
+            try:
+                return method(self, *arguments, **keywords)
+            except TypeError as error:
+                try:
+                    signature(method).bind(self, *arguments, **keywords)
+                except TypeError:
+                    pass
+                else:
+                    if not arguments or callable(arguments[0]) == takes_function:
+                        raise
+                raise TypeError(f"{str(error).rstrip('.')}. Use it as in `{example}`.") from None
+
+        return cast(F, call)
+
+    return decorate
+
+
+def decorated_function(name: object, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
+    """Return the function that the decorator from `locked(name)` was called with.
+
+    A name may be a function, so a bare `@here.locked` shows only when the application calls what it has decorated.
+    """
+    given = [*arguments, *keywords.values()]
+    is_single = len(given) == 1 and keywords.keys() <= {"fn"}
+    if is_single and (not callable(name) or callable(given[0]) or isinstance(given[0], classmethod)):
+        return given[0]
+    raise TypeError(
+        'The result of locked(...) expects a function. If you wrote `@here.locked`, add a name: `@here.locked("name")`.'
+    )
+
+
+class _UnsupportedError(AttributeError, TypeError):
+    """`hasattr` expects an AttributeError, and Python raises TypeError for an unsupported statement."""
+
+
+class _Missing:
+    """A special method that is absent, and explains why when Python looks it up."""
+
+    def __init__(self, message: str) -> None:
+        self._message = message
+
+    def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
+        raise _UnsupportedError(self._message)
+
+
+def _lacks(names: str, message: str) -> Callable[[C], C]:
+    def decorate(cls: C) -> C:
+        for name in names.split():
+            setattr(cls, name, _Missing(message.format(cls.__name__)))
+        return cls
+
+    return decorate
+
+
+def no_decorator(example: str) -> Callable[[C], C]:
+    """Decorate a class whose instances are mistaken for decorators."""
+    return _lacks("__call__", f"This {{}} is not a decorator, and cannot be called. Use `{example}`.")
+
+
+def only_async_with(cls: C) -> C:
+    message = "This {} is from coord.aio, so it needs `async with`. In synchronous code, use `here.sync`."
+    return _lacks("__enter__ __exit__", message)(cls)
+
+
+def only_with(cls: C) -> C:
+    message = "This {} is synchronous, so it needs a plain `with`. For `async with`, use `coord.aio.open(...)`."
+    return _lacks("__aenter__ __aexit__", message)(cls)

@@ -1,0 +1,111 @@
+"""The static types of the decorators. They have no effect at run time.
+
+A decorated function keeps its result type. It also keeps its parameters, unless the decorator may supply one of them,
+because the type system can remove only a leading parameter. Such a function accepts any arguments. So does a function
+with a keyword-only parameter (for pyright, a required one), because mypy cannot check whether it is a supplied one.
+"""
+
+# mypy wrongly finds that the last overload of each decorator never matches.
+# mypy: disable-error-code="overload-cannot-match"
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, overload
+
+from coord._features.leadership import Leadership
+
+P = ParamSpec("P")
+S = TypeVar("S")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+#: The result of a skipped call: None, or NoReturn if the decorator never skips a call.
+Skipped = TypeVar("Skipped", covariant=True)
+
+if TYPE_CHECKING:
+    import typing_extensions as extensions
+
+    #: The defaults allow `Job` and `Job[int]`.
+    JobResult = extensions.TypeVar("JobResult", covariant=True, default=Any)
+    JobParameters = extensions.ParamSpec("JobParameters", default=...)
+    Types = extensions.TypeVarTuple("Types")
+
+    class Positional(Protocol[P, T_co, extensions.Unpack[Types]]):
+        """A function that can be called without keywords. It must match both overloads."""
+
+        @overload
+        def __call__(self, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+        @overload
+        def __call__(self, *arguments: extensions.Unpack[Types]) -> object: ...
+
+    class Method(Protocol[P, T_co, extensions.Unpack[Types]]):
+        """A `Positional` whose first parameter is named `self`. `P` has the other parameters."""
+
+        @overload
+        def __call__(this, self: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+        @overload
+        def __call__(self, *arguments: extensions.Unpack[Types]) -> object: ...
+
+    class ClassMethod(Protocol[T_co]):
+        def __call__(self, cls: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    class _HoldFirst(Protocol[P, T_co]):
+        def __call__(self, hold: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+
+    # Strings are too common to recognize `key` by its type, and mypy cannot infer a result from a union of protocols.
+    class Key0(Protocol[T_co]):
+        def __call__(self, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    class Key1(Protocol[T_co]):
+        def __call__(self, a: Any, /, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    class Key2(Protocol[T_co]):
+        def __call__(self, a: Any, b: Any, /, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    class Key3(Protocol[T_co]):
+        def __call__(self, a: Any, b: Any, c: Any, /, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    class Key4(Protocol[T_co]):
+        def __call__(self, a: Any, b: Any, c: Any, d: Any, /, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
+
+    #: A function that takes an `S` as one of its first eight parameters. `Leadership` also matches a `Hold`.
+    Takes: TypeAlias = (
+        Callable[Concatenate[S, ...], T]
+        | Callable[Concatenate[Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, Any, Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, Any, Any, Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, Any, Any, Any, Any, S, ...], T]
+        | Callable[Concatenate[Any, Any, Any, Any, Any, Any, Any, S, ...], T]
+    )
+else:
+    JobResult, JobParameters = T_co, P
+
+
+class Decorator(Protocol[Skipped]):
+    """The decorator that `locked` and `leader_only` return."""
+
+    @overload
+    def __call__(self, fn: _HoldFirst[P, T], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Takes[Leadership, T], /) -> Callable[..., T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Positional[P, T, extensions.Unpack[Types]], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Callable[..., T], /) -> Callable[..., T | Skipped]: ...
+
+
+class AsyncDecorator(Protocol[Skipped]):
+    """The decorator that the async `locked` and `leader_only` return."""
+
+    @overload
+    def __call__(self, fn: _HoldFirst[P, Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(self, fn: Takes[Leadership, Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, fn: Positional[P, Awaitable[T], extensions.Unpack[Types]], /
+    ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(self, fn: Callable[..., Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import zmq
+import zmq.backend
 
 from coord._platform.descriptors import close_socket_if
 from coord._platform.logs import Log
@@ -26,8 +27,9 @@ _log = Log("coord.net")
 
 
 def _extension_path() -> str | None:
-    """Return the file of pyzmq's Cython extension, or None for another backend. The module has no public name."""
-    return getattr(sys.modules.get("zmq.backend.cython._zmq"), "__file__", None)
+    """Return the file of pyzmq's Cython extension, or None for another backend. Its name depends on pyzmq's version."""
+    name = zmq.backend.Socket.__module__
+    return sys.modules[name].__file__ if name.startswith("zmq.backend.cython.") else None
 
 
 # Look the symbol up through pyzmq's extension, because the process may have loaded another libzmq too.

@@ -157,8 +157,13 @@ def _multiple(interval: float, t: float, ahead: int) -> float:
 @lru_cache(maxsize=256)
 def _shortest_cron_period(expression: str) -> float:
     start = datetime.fromtimestamp(_RECENT, timezone.utc)
-    gaps = (b - a for a, b in pairwise(islice(CronSim(expression, start), _PERIOD_SAMPLES)))
+    gaps = (b - a for a, b in pairwise(islice(_cron(expression, start), _PERIOD_SAMPLES)))
     return min((gap.total_seconds() for gap in gaps), default=math.inf)
+
+
+def _cron(expression: str, start: datetime) -> CronSim:
+    # Older releases of cronsim read "5-5/10" as "5/10", so workers would disagree on the due times.
+    return CronSim(re.sub(r"(?i)\b(\w+)-\1/0*[1-9]\d*", r"\1", expression), start)
 
 
 def _cron_after(expression: str, start: datetime) -> float | None:
@@ -166,7 +171,7 @@ def _cron_after(expression: str, start: datetime) -> float | None:
     minute, hour, *_ = expression.split()
     if not minute.startswith("*") and not hour.startswith("*"):
         # cronsim applies Debian's rules for fixed times. It ignores `fold`, so it may return times that have passed.
-        return next((due for due in map(datetime.timestamp, CronSim(expression, start)) if due > t), None)
+        return next((due for due in map(datetime.timestamp, _cron(expression, start)) if due > t), None)
     # In the first pass of a repeated hour, earlier local times will come again.
     repeated = timedelta(seconds=start.replace(fold=1).timestamp() - t)
     found = (next((due for due in _matches(expression, local) if due > t), None) for local in {start, start - repeated})
@@ -176,7 +181,7 @@ def _cron_after(expression: str, start: datetime) -> float | None:
 def _matches(expression: str, start: datetime) -> Iterator[float]:
     """Yield the timestamps that match `expression` in local time, starting after the local time of `start`."""
     # Given a zone, cronsim's results depend on `start` where clocks change at midnight or within an hour.
-    for local in CronSim(expression, start.replace(tzinfo=None)):
+    for local in _cron(expression, start.replace(tzinfo=None)):
         if local.year > start.year + _SEARCH_YEARS:
             return
         first, second = (local.replace(tzinfo=start.tzinfo, fold=fold).timestamp() for fold in (0, 1))
@@ -194,7 +199,7 @@ def _check_expression(when: str) -> str:
         problem = f"It has more than {_EXPRESSION_LENGTH_MAX} characters"
     else:
         try:
-            CronSim(expression, datetime.fromtimestamp(_RECENT, timezone.utc))
+            _cron(expression, datetime.fromtimestamp(_RECENT, timezone.utc))
         except CronSimError as error:
             problem = str(error)
         else:

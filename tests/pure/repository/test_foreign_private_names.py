@@ -57,7 +57,6 @@ LISTED = {
         "_joined_groups": "CoordDriver._groups_to_leave",
     },
     "metrics/collector.py": {"_collector_to_names": "_collectors_of", "_lock": "_is_free"},
-    "transports/link.py": {"zmq.backend.cython._zmq": "_extension_path"},
 }
 DOCUMENTED = {"os._exit", "sys._getframe", "sys._current_frames"}
 NAMEDTUPLE = {"_asdict", "_field_defaults", "_fields", "_make", "_replace"}

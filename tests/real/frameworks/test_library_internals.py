@@ -59,7 +59,7 @@ def test_werkzeug():
 
 
 def test_pyzmq():
-    with relies_on("module zmq.backend.cython._zmq", link._extension_path):
+    with relies_on("package zmq.backend.cython", link._extension_path):
         assert link._extension_path().endswith(".so")
 
 

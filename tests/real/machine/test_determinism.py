@@ -31,7 +31,7 @@ from support.waiting import MAX_WAIT
 VERSIONS = ("3.10", *(pytest.param(version, marks=pytest.mark.slow) for version in ("3.11", "3.12")), "3.13", "3.14")
 SCRIPT = Path(replay.__file__)
 #: What `coord` asks for in setup.cfg.
-OLDEST_MSGPACK = (1, 2, 1)
+OLDEST_MSGPACK = (1, 1, 0)
 
 
 class ReplayProcess:

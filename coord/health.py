@@ -7,7 +7,6 @@ They return promptly even if the background thread hangs or the group is down. `
 from __future__ import annotations
 
 import json
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -17,6 +16,7 @@ from coord._features.calls.caller import Caller
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, job_row
 from coord._features.dashboard.problems import find_problems
+from coord._features.jobs.records import timestamp
 from coord._member.replica import Replica, member_of
 from coord._platform.clock import clock
 from coord.errors import CoordError, Unavailable
@@ -231,6 +231,11 @@ class WorkerHealth(ClientHealth):
         return super().ready()
 
 
+def overview_of(health: Health, seconds: float) -> dict[str, Any]:
+    """Return the content of `Health.report`, but wait up to `seconds` for the jobs to be read."""
+    return health._overview(seconds)
+
+
 def why_not_accepting(loop: Loop) -> str:
     """Return the reason why a member cannot accept connections, or "" if it can."""
     reason = loop.transport.why_not_listening()
@@ -263,7 +268,7 @@ def why_not_ready(replica: Replica) -> str:
 
 
 def _freshness(listing: Listing | None, problem: str) -> dict[str, Any]:
-    return {"age": listing and round(clock() - listing.read_at, 3), "problem": problem, "now": time.time()}
+    return {"age": listing and round(clock() - listing.read_at, 3), "problem": problem, "now": timestamp()}
 
 
 def _nothing() -> None:

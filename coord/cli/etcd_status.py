@@ -10,6 +10,7 @@ from coord.cli.output import printable
 from coord.cli.problems import PROBLEM_SECONDS, problem_lines
 from coord.cli.remote import start_client
 from coord.errors import Unavailable
+from coord.health import overview_of
 
 _FIELDS = "group", "backend", "revision", "problems", "problem_count"
 
@@ -19,7 +20,7 @@ def summaries(settings: Settings) -> Generator[dict[str, Any] | Exception, None,
     client = start_client(settings, None)
     try:
         while True:
-            report = client.health()._overview(PROBLEM_SECONDS)
+            report = overview_of(client.health(), PROBLEM_SECONDS)
             yield Unavailable(report["problem"]) if report["problem"] else {field: report[field] for field in _FIELDS}
     finally:
         client.stop()

@@ -74,7 +74,7 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
     """Return the dashboard: `app.register_blueprint(dashboard(here, authorize=...), url_prefix="/coord")`.
 
     authorize: as for `coord.contrib.dashboard.wsgi`, but it is called with Flask's request, in the request context. It
-        can use Flask-Login's `current_user`, and call `abort`.
+        can use the current user of Flask-Login, and abort the request.
 
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a regular function.
     """

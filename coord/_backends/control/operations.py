@@ -36,6 +36,7 @@ from coord._member.replica import Replica, member_of
 from coord._platform.gil import yield_gil
 from coord._version import __version__
 from coord.errors import Conflict, Unavailable
+from coord.health import overview_of
 from coord.transports.poller import wait_readable
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -77,7 +78,7 @@ def _status(request: ControlRequest) -> dict[str, Any]:
 
 @_operation("problems")
 def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
-    report = request.node.health()._overview(timeout)
+    report = overview_of(request.node.health(), timeout)
     return {"problems": report["problems"], "problem_count": report["problem_count"]}
 
 

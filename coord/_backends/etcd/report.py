@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from coord._backends.etcd import kv
@@ -13,10 +12,10 @@ from coord._member.report import lock_report
 def etcd_report(view: EtcdView, seconds: float) -> dict[str, Any]:
     """Return the report. Raises Unavailable if etcd does not respond within `seconds`."""
     with view.reading(seconds) as deadline:
-        answer, locks = view.probe(deadline), view.all_locks(deadline)
+        answer, (now, locks) = view.probe(deadline), view.all_locks(deadline)
     revision = kv.revision_of(answer)
     return {
-        **lock_report(locks, time.time_ns()),
+        **lock_report(locks, now),
         "role": "client",
         "leader": None,
         "quorum_ok": True,

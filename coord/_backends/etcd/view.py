@@ -211,8 +211,8 @@ class EtcdView:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         return [(name, self.lock(name, max(0.0, deadline - loop.clock()))) for name in names]
 
-    def all_locks(self, deadline: float) -> list[LockView]:
-        """Return every lock that is in use, from a single scan."""
+    def all_locks(self, deadline: float) -> tuple[int, list[LockView]]:
+        """Return the time as in `LockFacts`, and every lock that is in use, from a single scan."""
         revision, pairs = kv.scan(self.gateway, kv.under(self.layout.locks), deadline)
         locks = []
         for name, own in groupby(pairs, self._lock_name):
@@ -220,7 +220,7 @@ class EtcdView:
             holders = [_hold(name, one) for one in state.holders.values()]
             if (queue := [_waiting(name, one) for one in state.queue.values()]) or holders:
                 locks.append(LockView(name, state.permits, holders, queue))
-        return locks
+        return time.time_ns(), locks
 
     def _lock_name(self, pair: kv.Pair) -> str:
         return unquote(pair.key[len(self.layout.locks) :].partition(b"/")[0])

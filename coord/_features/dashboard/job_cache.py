@@ -12,6 +12,7 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.dashboard.job_reader import JobReader
 from coord._features.dashboard.job_rows import STATES, job_row, state_of
 from coord._features.jobs.listing import JobStatus
+from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.clock import clock
 from coord._platform.logs import Log
@@ -33,7 +34,7 @@ class Listing:
     """The jobs at one time."""
 
     def __init__(self, jobs: dict[str, JobStatus]) -> None:
-        self.jobs, self.read_at, self.now = jobs, clock(), time.time()
+        self.jobs, self.read_at, self.now = jobs, clock(), timestamp()
 
     @cached_property
     def rows(self) -> str:

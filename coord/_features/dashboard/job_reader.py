@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -15,7 +14,7 @@ from coord._consensus.wire.job_state import JobHolder, StoredRun, read_run, rece
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus, list_jobs
-from coord._features.jobs.records import RECORDS
+from coord._features.jobs.records import RECORDS, timestamp
 from coord._features.jobs.store import JobStore
 from coord.errors import UnstorableValue
 
@@ -83,7 +82,7 @@ class _ListedStore:
         self.reread: set[str] = set()
 
     def now(self) -> float:
-        return time.time()
+        return timestamp()
 
     def read(self, path: str, linearizable: bool) -> tuple[Any, int]:
         record = self._config.get(path)

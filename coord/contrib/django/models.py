@@ -1,4 +1,4 @@
-"""Declares the permissions of the dashboard. `migrate` creates them if django.contrib.auth is installed.
+"""Declares the permissions of the dashboard. Django creates them after a migration, if auth is installed.
 
 The app has no migrations package, so it adds no table and no pending migration.
 """
@@ -11,7 +11,7 @@ from django.db import models
 
 
 class _NoRows(models.Manager):  # type: ignore[misc]
-    """Keeps commands such as `dumpdata` from querying the missing table."""
+    """Keeps commands such as dumpdata from querying the missing table."""
 
     def get_queryset(self) -> Any:
         return super().get_queryset().none()

@@ -12,6 +12,7 @@ import pytest
 
 import coord
 import coord.testing
+from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
 from coord._features.dashboard import job_reader
 from coord._features.jobs.listing import list_jobs
@@ -174,6 +175,18 @@ def test_problems_are_ordered_and_bounded(here, viewer):
         here.config[record_path(f"broken/{number}", "1")] = {"state": "failed", "began": now}
     report = until(lambda: (found := viewer.get("report.json"))["problem_count"] == 63 and found)
     assert [problem["kind"] for problem in report["problems"]] == ["failing"] * 50
+
+
+def test_a_schedule_that_was_never_served_is_a_problem(tmp_path, monkeypatch):
+    monkeypatch.setenv("COORD_SERVE", "0")
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.0)
+    monkeypatch.setattr(serving, "_CHECK_SECONDS", 0.1)
+    here = coord.from_env(data_dir=tmp_path, options=STEADY)
+    try:
+        here.schedule("job", YEARLY)(lambda: None)
+        Viewer.of(here).await_problems(("unserved", "schedule 'job'"))
+    finally:
+        here.stop()
 
 
 def test_the_incremental_listing_equals_the_full_one(here, monkeypatch):

@@ -440,7 +440,7 @@ def test_documented_commands_parse(page: str, parser: argparse.ArgumentParser) -
     for block in blocks(read(page), "sh"):
         for line in block.replace("\\\n", " ").splitlines():
             if line.startswith("coord "):
-                words = shlex.split(re.split(" [>&]", line)[0], comments=True)[1:]
+                words = shlex.split(re.split(" [>&|]", line)[0], comments=True)[1:]
                 parser.parse_args(words)
 
 

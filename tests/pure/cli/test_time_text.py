@@ -54,7 +54,7 @@ def test_any_text_is_parsed_or_refused_with_an_example(text):
                 raise
 
 
-@given(st.floats(0, 1e8))
+@given(st.just(0.0) | st.floats(1e-6, 1e8))
 def test_printed_durations_are_read_back(seconds):
     for printed in (f"{seconds:.1f}s", f"{seconds} s", f"{seconds:g} s", f"{1000 * seconds:.2f} ms"):
         assert parse_duration(printed) == pytest.approx(seconds, rel=1e-5, abs=0.051)

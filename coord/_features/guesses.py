@@ -39,7 +39,7 @@ def coordinator_attribute(self: object, name: str) -> Any:
 
 
 def package_hint(name: str, coordinator: type) -> str:
-    """Return the remedy for the missing attribute `coord.<name>`, or "" if there is none."""
+    """Return the remedy for the missing attribute `name` of the package, or "" if there is none."""
     if name in ("aio", "contrib", "testing"):
         return f"Add `import coord.{name}`, because `import coord` does not load it."
     if name in ("config", "session") or (not name.startswith("_") and hasattr(coordinator, name)):
@@ -48,7 +48,7 @@ def package_hint(name: str, coordinator: type) -> str:
 
 
 class OldModule(ModuleType):
-    """The class of the module that `coord.lock` and `coord.watch` still name, for programs of the first release."""
+    """The class of the module that the old import paths "coord.lock" and "coord.watch" name."""
 
     def __call__(self, *arguments: object, **keywords: object) -> NoReturn:
         raise TypeError(

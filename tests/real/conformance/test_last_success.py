@@ -15,7 +15,7 @@ from coord._features.jobs.records import record_path
 from schedules.outage import LONG_PERIOD
 from support.waiting import until
 
-COVERS = (coord.aio.AsyncJob,)
+COVERS = (coord.Job, coord.aio.AsyncJob)
 
 ZONE = "Asia/Kolkata"
 

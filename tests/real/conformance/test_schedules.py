@@ -17,7 +17,7 @@ from coord._features.jobs.once import records
 from schedules.outage import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until
 
-COVERS = (coord.aio.AsyncJob,)
+COVERS = (coord.Job, coord.aio.AsyncJob)
 
 
 @pytest.fixture

@@ -253,7 +253,8 @@ def test_the_test_kit():
         with pytest.raises(TimeoutError, match="after 1 s"):
             group.wait_until(lambda: False, timedelta(seconds=1))
 
-        group.partition(["a"], ["b", "c"])
+        group["a"].register("r").set(0)
+        group.partition(["a"])
         with pytest.raises(coord.RegisterUnknown) as unknown:
             group["a"].register("r").set(1, timeout=timedelta(seconds=1))
         group.heal()

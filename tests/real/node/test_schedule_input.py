@@ -28,7 +28,7 @@ def here():
 @pytest.mark.parametrize(
     ("argument", "value"),
     [
-        *[("when", value) for value in ("", "0 25 * * *", "30", 0, -1, math.nan, True, None, timedelta(hours=1))],
+        *[("when", value) for value in ("", "0 25 * * *", "30", 0, -1, math.nan, True, None, timedelta(0))],
         *[("tz", value) for value in ("Europe/Nowhere", "", None, timezone.utc)],
         *[("grace", value) for value in (0, -1, math.nan, math.inf, True, "60")],
         *[("attempts", value) for value in (0, 1.5, True)],

@@ -101,14 +101,16 @@ class InlineConnectionPool:
         self._dial_at = now + REDIAL_SECONDS
         if taken is not None and taken.main_connection is main_connection:
             return taken
+        connected = None
         try:
-            connected = dial_inline(endpoint)
-            return (
-                None
-                if connected is None
-                else InlineConnection(connected, main_connection, self._max_frame_bytes, self._clock)
-            )
-        except OSError as error:
+            if (connected := dial_inline(endpoint)) is None:
+                return None
+            return InlineConnection(connected, main_connection, self._max_frame_bytes, self._clock)
+        except BaseException as error:
+            if connected is not None:
+                connected.close()  # the traceback refers to it, and only garbage collection may free that
+            if not isinstance(error, OSError):
+                raise
             reraise_interrupt(error)
             return None
 

@@ -1,5 +1,7 @@
 """Inline connections: invalid responses, and the pool that lends the connections."""
 
+import errno
+import select
 import socket
 import time
 
@@ -56,6 +58,18 @@ def test_a_connection_has_one_borrower_and_is_redialled_if_never_returned(ends):
     assert pool.take("home", "") is first
     now += inline_connection.REDIAL_SECONDS
     assert pool.take("home", "") not in (first, None)
+
+
+def test_the_socket_is_closed_if_the_connection_cannot_be_set_up(monkeypatch):
+    def fail():
+        raise OSError(errno.ENOMEM, "Cannot allocate memory")
+
+    here, there = socket.socketpair()
+    with here, there, monkeypatch.context() as patch:
+        patch.setattr(inline_connection, "dial_inline", lambda endpoint: here)
+        patch.setattr(select, "poll", fail)
+        assert inline_connection.InlineConnectionPool(LONGEST, time.monotonic).take("home", "") is None
+        assert here.fileno() == -1
 
 
 def test_the_connection_to_a_former_member_is_closed(ends):

@@ -47,7 +47,6 @@ T = TypeVar("T")
 CoordinatorT = TypeVar("CoordinatorT", bound="Coordinator")
 
 
-@guesses.only_with
 class Coordinator:
     """A thread-safe handle on a group, and the base class of `coord.Node` and `coord.Client`.
 

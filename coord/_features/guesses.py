@@ -125,8 +125,3 @@ def no_decorator(example: str) -> Callable[[C], C]:
 def only_async_with(cls: C) -> C:
     message = "This {} is from coord.aio, so it needs `async with`. In synchronous code, use `here.sync`."
     return _lacks("__enter__ __exit__", message)(cls)
-
-
-def only_with(cls: C) -> C:
-    message = "This {} is synchronous, so it needs a plain `with`. For `async with`, use `coord.aio.open(...)`."
-    return _lacks("__aenter__ __aexit__", message)(cls)

@@ -112,7 +112,6 @@ class LockInfo:
 
 
 @guesses.no_decorator('@here.locked("name")')
-@guesses.only_with
 class Lock:
     """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
 

@@ -63,7 +63,7 @@ def pairs():
 
 def names(thing: object) -> set[str]:
     special = {*PROTOCOLS, *PROTOCOLS.values(), *OPERATORS}
-    return {name for name in dir(thing) if not name.startswith("_") or name in special}
+    return {name for name in dir(thing) if not name.startswith("_") or (name in special and hasattr(thing, name))}
 
 
 def parameters(function: Any, defaulted: str = "") -> list[tuple[Any, ...]]:
@@ -85,8 +85,8 @@ def test_every_class_with_methods_has_an_async_form(pairs) -> None:
         if inspect.isclass(thing) and not issubclass(thing, Exception | tuple | coord.Coordinator)
         if any(not attribute.startswith("_") for attribute, _ in inspect.getmembers(thing, inspect.isfunction))
     }
-    assert classes - shared == pairs.keys() - {"Coordinator", "Health"}
-    assert pairs.keys() <= set(coord.aio.__all__)
+    assert classes - shared - {"Job"} == pairs.keys() - {"Coordinator", "Health"}
+    assert pairs.keys() | {"AsyncJob"} <= set(coord.aio.__all__)
 
 
 def test_names_match(pairs) -> None:

@@ -56,21 +56,12 @@ def test_the_error_names_the_right_spelling(here, guess, error, hint):
         eval(guess, {"coord": coord, "here": here})
 
 
-def test_the_wrong_kind_of_with_statement():
-    node = coord.Node(registry=None)
-    there = coord.aio.Coordinator(node)
+def test_a_plain_with_statement_on_an_async_handle():
+    there = coord.aio.Node(registry=None)
     for handle in (there, there.lock("x"), there.election("x").lead(), there.config.transaction(), there.party("x")):
         assert not hasattr(handle, "__enter__")
         with pytest.raises(TypeError, match="`async with`"), handle:
             pass
-
-    async def main():
-        for handle in (node, node.lock("x")):
-            with pytest.raises(TypeError, match=r"coord\.aio\.open"):
-                async with handle:
-                    pass
-
-    asyncio.run(main())
 
 
 def test_hints_do_not_create_attributes(here):

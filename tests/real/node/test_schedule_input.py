@@ -29,7 +29,7 @@ def here():
     ("argument", "value"),
     [
         *[("when", value) for value in ("", "0 25 * * *", "30", 0, -1, math.nan, True, None, timedelta(0))],
-        *[("tz", value) for value in ("Europe/Nowhere", "", None, timezone.utc)],
+        *[("tz", value) for value in ("Europe/Nowhere", "", None, timezone(timedelta(hours=2)))],
         *[("grace", value) for value in (0, -1, math.nan, math.inf, True, "60")],
         *[("attempts", value) for value in (0, 1.5, True)],
         *[("retry", value) for value in (-1, math.nan, "60")],

@@ -115,9 +115,11 @@ class Page:
     def find(self, selector):
         return self.driver.find_element(By.CSS_SELECTOR, selector)
 
-    def toggle(self, job):
-        script = "return [...document.querySelectorAll('.toggle')].find(one => one.textContent === arguments[0])"
-        self.run(script, job).click()
+    def click(self, selector, text=None):
+        """Click the first element with the selector and the text. A click by position could miss after a refresh."""
+        script = """const [selector, text] = arguments;
+            [...document.querySelectorAll(selector)].find(one => text === null || one.textContent === text).click()"""
+        self.run(script, selector, text)
 
     def press(self, *keys):
         webdriver.ActionChains(self.driver, duration=0).send_keys(*keys).perform()

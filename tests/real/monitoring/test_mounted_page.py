@@ -93,7 +93,7 @@ def app(browser, here):
 def click(page, action):
     """Click the button of an action once it is available, and return the server's message."""
     page.until(lambda: page.texts(f"button[value={action}][aria-disabled=false]"), action)
-    page.find(f"button[value={action}]").click()
+    page.click(f"button[value={action}]")
     return result(page)
 
 
@@ -112,7 +112,7 @@ def test_all_actions(app, here):
         may_end.wait(MAX_WAIT)
 
     page.until(lambda: page.jobs() == {HOSTILE: "scheduled"})
-    page.toggle(HOSTILE)
+    page.click(".toggle", HOSTILE)
     page.find("[name=reason]").send_keys(HOSTILE)
     page.find("[name=duration]").send_keys("1 hour")
     assert HOSTILE in click(page, "pause")
@@ -196,7 +196,7 @@ def test_a_refused_user_and_another_site_change_nothing(app, here, browser):
     page, site = app.page, app.site
     run_job(here, "payroll", "1", ago=60, took=1)
     page.until(page.jobs)
-    page.toggle("payroll")
+    page.click(".toggle", "payroll")
 
     # Cookies ignore the port, so the other origin's requests carry the login.
     def other_site(environ, start_response):
@@ -283,12 +283,12 @@ def test_a_thousand_jobs(app, here):
     page.until(lambda: page.text("#jobs h2 .count") == "1,000" and "failing" in page.jobs().values())
     assert list(page.jobs())[:3] == ["tenants/999/sync", "tenants/0/sync", "tenants/1/sync"]
     assert len(page.jobs()) == 50
-    page.find("#jobs .more button").click()
+    page.click("#jobs .more button")
     assert (len(page.jobs()), page.focused().text) == (150, "tenants/49/sync")
 
-    page.find("[data-state=failing]").click()
+    page.click("[data-state=failing]")
     assert list(page.jobs()) == ["tenants/999/sync"]
-    page.find("[data-state=all]").click()
+    page.click("[data-state=all]")
     page.find("#search").send_keys("TS/77/")
     assert list(page.jobs()) == ["tenants/77/sync"]
     page.find("#search").send_keys("?")
@@ -313,7 +313,7 @@ def test_other_backends(backend, browser, request):
         page.until(lambda: page.jobs() == {"reports/nightly": "failing"} and page.texts("#problems a"))
         page.until(lambda: [row[:2] for row in page.rows("locks")] == [["checkout", "worker"]])
         assert f"stored in {backend}" in page.text("#seen")
-        page.find("#problems a").click()
+        page.click("#problems a")
         page.until(lambda: "OSError: disk full" in page.text("pre"))
         click(page, "pause")
         page.until(lambda: page.jobs() == {"reports/nightly": "paused"})

@@ -13,6 +13,7 @@ import pytest
 
 import coord
 from commits.databases import Database
+from coord._features.dashboard import problems
 from coord._member.report import Report
 from coord.testing.participants import HookedParticipant
 from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, store_schedule  # noqa: F401
@@ -76,7 +77,7 @@ def test_the_page_reports_a_lost_quorum(tmp_path, browser):  # noqa: F811
         known = {name: "follower", **dict.fromkeys(lost, "unreachable")}
         page.until(lambda: {row[0]: row[1] for row in page.rows("members")} == known)
         assert page.fact("Members up") == "1 of 3"
-        page.find("#problems a").click()
+        page.click("#problems a")
         assert page.focused().get_attribute("id") == "members"
 
 
@@ -145,7 +146,7 @@ def check_jobs(page, first, second):
     assert page.run(bars) == [["100%", "none"], ["50%", cross], ["50%", cross]]
 
     page.until(lambda: page.texts("#problems a")[:1] == ["reports/nightly"])
-    page.find("#problems a").click()
+    page.click("#problems a")
     assert (page.focused().text, page.focused().get_attribute("aria-expanded")) == ("reports/nightly", "true")
     page.until(lambda: page.texts(".attempt .badge") == ["Failed", "Failed", "Succeeded"])
     assert all(text in page.texts(".attempt")[0] for text in (repr(refused), "attempt 2", "2026-12-20", second.name))
@@ -176,6 +177,9 @@ def check_locks_and_elections(page, holder, waiter):
         [[name, owner, _, waiting, token]] = page.until(lambda: [row for row in page.rows("locks") if row[3]])
         assert (name, owner, token) == ("checkout", holder.name, str(hold.token))
         assert re.fullmatch(rf"{waiter.name} \(\d+ m?s\)\nfor {holder.name}", waiting)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(problems, "LONG_WAIT_SECONDS", 0.0)
+            check_the_link_of_a_problem(page, "checkout")
     waited.result()
     page.until(lambda: "locks" not in page.sections())
     assert not re.search(r"(?<!Raft )leader", page.text("th, dt, h2"), re.IGNORECASE)
@@ -188,6 +192,13 @@ def check_shards(page, worker):
     expected = [[HOSTILE, "5", "5", "0", "none"], ["2-sync", "2 under tenants/", "0", "0", f"{worker.name} (2)"]]
     page.until(lambda: page.rows("shards") == expected, "it shows both sets, and the unowned one first")
     assert "locks" not in page.sections()
+    check_the_link_of_a_problem(page, HOSTILE)
+
+
+def check_the_link_of_a_problem(page, name):
+    page.until(lambda: name in page.texts("#problems a"))
+    page.click("#problems a", name)
+    assert page.run("return document.activeElement.cells[0].textContent") == name
 
 
 def check_long_and_hostile_names(page, worker):
@@ -198,7 +209,7 @@ def check_long_and_hostile_names(page, worker):
         worker.lock(f"{name}!", permits=4).acquire(timeout=MAX_WAIT)
     page.until(lambda: [f"{name}!", ", ".join([worker.name] * 4)] in [row[:2] for row in page.rows("locks")])
     page.until(lambda: name in page.texts("#problems a") and name in page.jobs())
-    page.run("[...document.querySelectorAll('#problems a')].find(a => a.text === arguments[0]).click()", name)
+    page.click("#problems a", name)
     assert page.focused().text == name
     page.until(lambda: f"period {HOSTILE}" in page.text(".attempt"))
     for width in (375, 840, 1280):

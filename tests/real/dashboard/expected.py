@@ -186,8 +186,9 @@ class Expected:
         held = Counter(request.worker.node for request in holds)
         # With --preload, gunicorn's master is a client too. Each member has a session of its own.
         clients = WORKERS + self.servers.preload
-        # "requests", "value", a record for each run, each job's pointer to its newest record, and the timetables.
-        keys = exactly(2 + len(state.running) + len(JOBS) + len(state.next_due)) + self.ledger.total(_RUNS)
+        # "requests", "value", a record for each run, each job's pointer to its newest record, the timetables, and
+        # the list of served schedules of the one worker that has any.
+        keys = exactly(3 + len(state.running) + len(JOBS) + len(state.next_due)) + self.ledger.total(_RUNS)
         return {
             "Pending writes": dict.fromkeys(NODES, ZERO),
             "Locks and leaderships held": {node: exactly(held[node]) for node in NODES},

@@ -149,7 +149,7 @@ class Workload:
         worker.call("schedule", name, _DECADE)
         until(lambda: worker.call("is_scheduled", name), f"the key of schedule {name}")
         self.state.next_due[name] = (int(time.time()) // _DECADE + 1) * _DECADE
-        self._count_writes(worker.node, 1)
+        self._count_writes(worker.node, 2)  # the timetable, and the list of the schedules that the worker serves
 
     def abandon_schedule(self, worker: Worker, name: str) -> None:
         """Write the key that is left of a schedule whose workers stopped over an hour ago."""

@@ -104,7 +104,7 @@ def result(page):
 def test_all_actions(app, here):
     page, runs, may_end = app.page, [], threading.Event()
 
-    @here.schedule(HOSTILE, "0 0 1 1 *", attempts=1)
+    @here.schedule(HOSTILE, "0 0 1 1 *", attempts=1, lock_delay=0)
     def job():
         runs.append(None)
         if len(runs) == 1:

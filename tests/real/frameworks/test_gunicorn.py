@@ -10,8 +10,17 @@ import pytest
 
 import coord
 from frameworks.server import Server
+from support.waiting import MAX_WAIT, until
 
 pytest.importorskip("gunicorn")
+
+
+def _exists(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 @pytest.mark.parametrize(
@@ -25,22 +34,25 @@ pytest.importorskip("gunicorn")
 )
 def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> None:
     options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
-    # A gevent worker that has just started waits for this whole timeout, even if it has no requests.
-    more = ["--graceful-timeout", "3", *["--preload"] * preload]
+    # gunicorn kills the workers at this timeout, and a killed worker does not release its lock.
+    more = ["--graceful-timeout", f"{MAX_WAIT:.0f}", *["--preload"] * preload]
     with Server(directory, "gunicorn", "frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
         seen, asked = server.ask_all(3)
         # All workers are replaced.
         server.process.send_signal(signal.SIGHUP)
-        _, again = server.ask_all(3, seen)
+        new, again = server.ask_all(3, seen)
+        until(lambda: not any(map(_exists, seen)), "the exit of the old workers")
         requests = asked + again
         # The lock's holder is killed, and another worker acquires the lock long before the session would expire.
         holder = server.get("/hold")
         assert holder["hold"]
         os.kill(holder["pid"], signal.SIGKILL)
-        answer = server.get("/hold")
-        requests += 2
-        assert answer["hold"]
-        # On a slow machine an old worker's graceful timeout ends requests that wait for the member's move.
+        assert server.get("/hold")["hold"]
+        # A worker that is still starting misses the signal to stop, so wait for the holder's replacement.
+        _, again = server.ask_all(1, new)
+        answer = server.get()
+        requests += again + 3
+        # An old worker may exit without responding to a request that it has accepted.
         assert requests <= answer["count"] <= requests + len(server.lost)
         assert server.stop() == 0, server.log()
         assert "Traceback" not in server.log()

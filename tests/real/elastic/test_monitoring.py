@@ -57,8 +57,7 @@ def test_a_worker_is_ready_and_reports_why_its_lock_waits(waiting, caplog):
     assert "is not granting locks yet" in worker.lock("billing").describe().why
     with pytest.raises(coord.LockTimeout, match=NOTICE), worker.lock("billing", timeout=0.1):
         pass
-    with pytest.raises(coord.QuotaExceeded, match="Use ttl=300 or less"):
-        worker.lock("billing", ttl=301).acquire()
+    assert worker.lock("billing", ttl=301).acquire(blocking=False) is None  # a TTL may exceed session_ttl
     logs.flush(60)
     assert [record.levelno for record in caplog.records if re.search(NOTICE, record.getMessage())] == [logging.WARNING]
 

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import logging
 import os
+import queue
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, fields
-from queue import Empty, SimpleQueue
 from typing import Any
 
 import msgpack
@@ -115,7 +115,7 @@ class Helper:
         #: Held while a message is written, because several threads may call `stop`.
         self._writing = threading.Lock()
         #: Answers to REPORT. At most one is outstanding, so requests to a paused helper cannot fill the socket.
-        self._reports: SimpleQueue[list[Any]] = SimpleQueue()
+        self._reports: queue.SimpleQueue[list[Any]] = queue.SimpleQueue()
         self._status_lock, self._status_pending = threading.Lock(), False
 
     def load(self, timeout: float, *, detached: bool = False) -> None:
@@ -186,7 +186,7 @@ class Helper:
                 self._status_pending = True
             try:
                 answer = self._reports.get(timeout=_STATUS_SECONDS)
-            except Empty:
+            except queue.Empty:
                 raise Unavailable(
                     f"the helper process for member {self.name!r} did not respond within {_STATUS_SECONDS:g} s"
                 ) from None

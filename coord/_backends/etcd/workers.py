@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
-from queue import SimpleQueue
 from typing import Any
 
 from coord._backends.etcd.gateway import Gateway
@@ -30,7 +30,7 @@ class Workers:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         #: A None entry stops the thread that receives it.
-        self._queue: SimpleQueue[tuple[Task, Done] | None] = SimpleQueue()
+        self._queue: queue.SimpleQueue[tuple[Task, Done] | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
         #: Tasks that have not finished, and threads that were not asked to end.
         self._tasks = self._size = 0

@@ -7,11 +7,11 @@ clock or random source, so a simulation on `coord.testing.memory_disk` is determ
 from __future__ import annotations
 
 import errno
+import queue
 import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from queue import Empty, SimpleQueue
 
 from coord._consensus.raft.messages import Persist, SnapshotMeta
 from coord._consensus.storage import acceptor
@@ -105,7 +105,7 @@ class DiskStorage:
         self._thread_must_release = False
         # The sync thread's queue: Persists to write, an index to compact up to, or None to stop. It stays short because
         # the Raft core limits the data in flight.
-        self._inbox: SimpleQueue[Group | int | None] = SimpleQueue()
+        self._inbox: queue.SimpleQueue[Group | int | None] = queue.SimpleQueue()
 
     # -- Starting -----------------------------------------------------------------------------------------------------
 
@@ -371,7 +371,7 @@ class DiskStorage:
         """Process all queued items. Return False if the thread was asked to stop or the storage has failed."""
         try:
             items = [self._inbox.get(timeout=self._idle_timeout())]
-        except Empty:
+        except queue.Empty:
             with self._writing:
                 self._idle()
             return True

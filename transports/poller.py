@@ -38,12 +38,16 @@ class Poller:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._parked = False
         self._woken = False
-        self._ends: _Ends | None = _Ends()
-        if self._has_epoll and self._ends.read_fd == self._ends.write_fd:
-            # Each write to an eventfd is an edge, and it never fills up, so it need not be read.
-            self._poll.register(self._ends.read_fd, select.EPOLLIN | select.EPOLLET)
-        else:
-            self.watch(self._ends.read_fd, self._drain_wakeups)
+        try:
+            self._ends: _Ends | None = _Ends()
+            if self._has_epoll and self._ends.read_fd == self._ends.write_fd:
+                # Each write to an eventfd is an edge, and it never fills up, so it need not be read.
+                self._poll.register(self._ends.read_fd, select.EPOLLIN | select.EPOLLET)
+            else:
+                self.watch(self._ends.read_fd, self._drain_wakeups)
+        except BaseException:
+            self.close()  # a traceback may keep this object alive
+            raise
 
     def watch(self, fd: int, handler: Callable[[], None], events: int = select.POLLIN) -> None:
         """Call `handler` from `poll` whenever `fd` is ready. Replaces any earlier handler for `fd`."""

@@ -368,9 +368,14 @@ class MemberBackend:
                 volatile=directory is None,
                 seeds=self._seeds.stored_in(directory) if self._seeds and directory else self._seeds,
             )
+            self._wire(loop, replica, storage, directory)
         except BaseException:
             storage.close()
             raise
+        return replica
+
+    def _wire(self, loop: Loop, replica: Replica, storage: Storage, directory: DataDirectory | None) -> None:
+        """Connect a new replica to its transport, its directory and the loop's periodic checks."""
         replica.reply = loop.transport.reply
         replica.peer_monitor.check_paused = loop.transport.check_paused
         if directory is not None:
@@ -385,7 +390,6 @@ class MemberBackend:
         if self._keys is not None:
             replica.service.key_of, replica.service.permissions_of = loop.transport.key_of, self._keys.rights
         self._watch_deaths(loop, replica, directory)
-        return replica
 
     def _watch_deaths(self, loop: Loop, replica: Replica, directory: DataDirectory | None) -> None:
         def session() -> int:

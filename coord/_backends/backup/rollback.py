@@ -21,7 +21,9 @@ from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.version import active
 from coord._member.replica import Replica
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
+from coord.errors import StorageError
 from coord.options import Options
 
 _log = Log("coord.host")
@@ -33,7 +35,13 @@ class RollbackDetector:
     def __init__(self, replica: Replica, path: str, is_worker: Callable[[bytes], bool]) -> None:
         """`is_worker` returns whether a client's route belongs to a process that shares the directory `path`."""
         self._replica, self._path, self._is_worker = replica, path, is_worker
-        position.adopt(path)
+        try:
+            position.adopt(path)
+        except OSError as error:
+            reraise_interrupt(error)
+            raise StorageError(
+                f"Cannot update the data directory {path!r}: {error}. The member was not started. Check the disk."
+            ) from error
         self._recorder = position.Recorder(path)
 
     def check(self) -> None:

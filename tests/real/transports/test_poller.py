@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import threading
 import time
 from collections.abc import Iterator
@@ -163,3 +164,15 @@ def test_a_wake_after_close_writes_nowhere(poller: Poller) -> None:
         os.read(read_fd, 1)
     os.close(read_fd)
     os.close(write_fd)
+
+
+def test_a_poller_that_cannot_be_created_leaves_no_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*arguments: int) -> int:
+        raise OSError("Too many open files")
+
+    made, epoll = [], select.epoll
+    monkeypatch.setattr(select, "epoll", lambda: made.append(epoll()) or made[-1])
+    monkeypatch.setattr(os, "eventfd", fail)
+    with pytest.raises(OSError, match="Too many open files"):
+        Poller()
+    assert [one.closed for one in made] == [True]

@@ -30,8 +30,8 @@ from prometheus_client import CollectorRegistry, make_wsgi_app
 from coord._platform import sigpipe
 from coord.metrics.collector import GLOBAL
 from coord.metrics.pages import AsgiApp as AsgiApp
-from coord.metrics.pages import Health as Health
 from coord.metrics.pages import (
+    Reports,
     Response,
     answer_page,
     environment_of,
@@ -50,6 +50,14 @@ _REQUESTS_MAX = 32
 _REQUEST_TIMEOUT = 5.0
 #: Seconds for which a metrics response is cached. Only a misconfigured Prometheus scrapes more often.
 _METRICS_SECONDS = 0.5
+
+
+class Health(Reports, Protocol):
+    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
+
+    def alive(self) -> str: ...
+    def ready(self) -> str: ...
+    def leads(self) -> str: ...
 
 
 class Coordinator(Protocol):

@@ -29,12 +29,9 @@ AsgiApp = Callable[
 ]
 
 
-class Health(Protocol):
-    """The interface of `coord.health.Health`. Each check returns "" if it passes, or the reason why it failed."""
+class Reports(Protocol):
+    """The part of `coord.health.Health` that supplies the page's data."""
 
-    def alive(self) -> str: ...
-    def ready(self) -> str: ...
-    def leads(self) -> str: ...
     def report(self) -> str: ...
     def _jobs_report(self) -> str: ...
     def _job_report(self, name: str, tracebacks: bool) -> str | None: ...
@@ -46,7 +43,7 @@ class Response(NamedTuple):
     body: bytes
 
 
-def answer_page(health: Health, environ: Mapping[str, Any], *, tracebacks: bool) -> Response | None:
+def answer_page(health: Reports, environ: Mapping[str, Any], *, tracebacks: bool) -> Response | None:
     """Return the response to a GET request for the page or its data, or None for any other path."""
     path, mount = environ.get("PATH_INFO", ""), environ.get("SCRIPT_NAME", "").rpartition("/")[2]
     if not path and mount:

@@ -108,20 +108,22 @@ class _Missing:
         raise _UnsupportedError(self._message)
 
 
-def _lacks(names: str, message: str) -> Callable[[C], C]:
-    def decorate(cls: C) -> C:
-        for name in names.split():
-            setattr(cls, name, _Missing(message.format(cls.__name__)))
+def no_decorator(example: str) -> Callable[[C], C]:
+    """Decorate a class whose instances are mistaken for decorators."""
+
+    def decorate(cls: Any) -> Any:
+        cls.__call__ = _Missing(f"This {cls.__name__} is not a decorator, and cannot be called. Use `{example}`.")
+        cls.do_not_call_in_templates = True  # Django would call an instance instead of reading its attributes
         return cls
 
     return decorate
 
 
-def no_decorator(example: str) -> Callable[[C], C]:
-    """Decorate a class whose instances are mistaken for decorators."""
-    return _lacks("__call__", f"This {{}} is not a decorator, and cannot be called. Use `{example}`.")
-
-
 def only_async_with(cls: C) -> C:
-    message = "This {} is from coord.aio, so it needs `async with`. In synchronous code, use `here.sync`."
-    return _lacks("__enter__ __exit__", message)(cls)
+    """Explain a plain `with`. Python 3.14 does that itself, because it looks for `__exit__` first.
+
+    `__exit__` must stay absent, or the class would count as an AbstractContextManager.
+    """
+    hint = f"This {cls.__name__} is from coord.aio, so it needs `async with`. In synchronous code, use `here.sync`."
+    cast(Any, cls).__enter__ = _Missing(hint)
+    return cls

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import textwrap
 import threading
+from contextlib import AbstractContextManager
 from typing import get_type_hints
 
 import pytest
@@ -59,9 +60,18 @@ def test_the_error_names_the_right_spelling(here, guess, error, hint):
 def test_a_plain_with_statement_on_an_async_handle():
     there = coord.aio.Node(registry=None)
     for handle in (there, there.lock("x"), there.election("x").lead(), there.config.transaction(), there.party("x")):
-        assert not hasattr(handle, "__enter__")
-        with pytest.raises(TypeError, match="`async with`"), handle:
+        assert not hasattr(handle, "__enter__") and not isinstance(handle, AbstractContextManager)
+        with pytest.raises(TypeError, match="async with"), handle:
             pass
+
+
+def test_a_django_template_reads_the_attributes_of_a_handle():
+    code = """
+        import coord
+        from django.template import Context, Engine
+        print(Engine().from_string("{{ lock.name }}").render(Context({"lock": coord.Node().lock("x")}, use_l10n=False)))
+    """
+    assert subprocess.check_output([sys.executable, "-c", textwrap.dedent(code)], text=True, timeout=MAX_WAIT) == "x\n"
 
 
 def test_hints_do_not_create_attributes(here):

@@ -62,8 +62,8 @@ def restore(args: argparse.Namespace, settings: Settings, saved: BackupMetadata,
         print_json({"database": shown, "group": settings.group, **result, "grants_delayed_s": delay})
         return OK
     print(printable(f"restored group {settings.group} in {shown}, with the state at entry {saved.index}"))
-    print(f"revisions continue above {machine.applied_index}, and tokens start at epoch {machine.epoch}")
-    print(f"lock grants begin in about {delay:.0f} s; the old group must be stopped by then")
+    print(f"lock grants begin in about {delay:.0f} s; until then, jobs and calls that take a lock wait")
+    print("now set COORD_ENDPOINTS for every process: one without it would use the old group, and run all jobs again")
     return OK
 
 

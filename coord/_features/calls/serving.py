@@ -164,11 +164,13 @@ class Serving:
         return Exemption(role.reason, seconds, hands_back=role.kind == "master")
 
     def _explicit_exemption(self, wanted: bool | None) -> Exemption | None:
-        if self.awaits_request and not wanted:
-            return Exemption("neither start() nor a plugin has told it to serve")
         # A reloader runs the same code as its child, and the variable reaches every process of a server.
         excluded = ("supervisor", "master", "child") if self.awaits_request else ("supervisor",)
-        return Exemption(role.reason) if (role := frameworks.role()) and role.kind in excluded else None
+        if (role := frameworks.role()) and role.kind in excluded:
+            return Exemption(role.reason)
+        if self.awaits_request and not wanted:
+            return Exemption("neither start() nor a plugin has told it to serve")
+        return None
 
     def add(self, work: ServedWork, loop: Loop) -> None:
         if not loop.running:

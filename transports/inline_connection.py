@@ -22,6 +22,8 @@ from coord.transports.direct import LENGTH, Connection, dial_inline
 #: The minimum seconds from the start of the last call until another connection is dialled. This limits inline calls to
 #: one at a time, and leaves a slow member to the background thread for a while.
 REDIAL_SECONDS = 1.0
+#: Python skips the callback of a weak reference that is garbage itself, so a connection must not own its closer.
+_closers: dict[socket.socket, weakref.ref[InlineConnection]] = {}
 
 
 class InlineConnection:
@@ -41,7 +43,8 @@ class InlineConnection:
         self._poll.register(connected, select.POLLIN)
         # A `__del__` method would run on the caller's thread, and Python discards the exception of a signal handler
         # that interrupts it. This callback consists of built-ins only, so no handler can run inside it.
-        self._closer = weakref.ref(self, partial(next, map(socket.SocketType.close, [connected])))
+        steps = zip(map(socket.SocketType.close, [connected]), map(_closers.pop, [connected]), strict=True)
+        _closers[connected] = weakref.ref(self, partial(next, steps))
 
     def exchange(self, frame: bytes, seconds: float) -> bytes | None:
         """Send a short frame, and return the response.

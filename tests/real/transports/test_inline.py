@@ -1,6 +1,7 @@
 """Inline connections: invalid responses, and the pool that lends the connections."""
 
 import errno
+import gc
 import select
 import socket
 import time
@@ -85,3 +86,12 @@ def test_a_connection_that_is_returned_to_a_closed_pool_is_closed(ends):
     pool.close()
     pool.put_back(taken.pop())
     assert ends[0].recv(1, socket.MSG_DONTWAIT) == b""
+
+
+def test_a_connection_in_a_reference_cycle_closes_its_socket_without_a_warning(ends):
+    cycle = [inline_connection.InlineConnectionPool(LONGEST, time.monotonic).take(object(), "endpoint")]
+    cycle.append(cycle)
+    del cycle
+    gc.collect()  # a ResourceWarning would fail the test
+    ends[0].settimeout(MAX_WAIT)
+    assert ends[0].recv(1) == b""

@@ -17,6 +17,13 @@ from django.views.decorators.csrf import csrf_exempt
 import coord.contrib.django
 from coord.contrib._mount import REFUSED, Mount, user_in
 from coord.errors import ConfigurationError
+from coord.metrics.pages import text_response
+
+_REFUSED_PAGE = text_response(
+    403,
+    "You are logged in, but you are not allowed to view this dashboard.\n"
+    "Ask an administrator for the permission coord_contrib.view_dashboard.",
+)
 
 
 @cache
@@ -29,7 +36,7 @@ def _dashboard(request: Any, page: str = "") -> Any:
         raise ConfigurationError(
             "The dashboard cannot identify the user. Install django.contrib.auth and its AuthenticationMiddleware."
         )
-    user, response = request.user, REFUSED
+    user, response = request.user, REFUSED if page else _REFUSED_PAGE
     if not user.is_authenticated and not page:  # the page's script cannot use a login form
         from django.contrib.auth.views import redirect_to_login  # fails unless the app is installed
 

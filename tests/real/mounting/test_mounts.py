@@ -138,6 +138,9 @@ def test_the_django_example(directory, interface):  # noqa: F811
                 return page.status_code
 
             assert log_in("nobody") == client.get("/coord/jobs.json").status_code == 403
+            refusal = client.get("/coord/")
+            assert refusal.headers["Content-Type"].startswith("text/plain")
+            assert "coord_contrib.view_dashboard" in refusal.text
             assert log_in("viewer") == 200
             until(lambda: viewer.get("jobs.json")["jobs"], "the job is listed")
             assert not viewer.get("session.json")["actions"]

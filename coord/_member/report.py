@@ -113,6 +113,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
         "key_count": len(machine.store),
         "revision": machine.store.revision,
+        "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
     }
 
 

@@ -11,6 +11,7 @@ from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
+from coord._features.dashboard.problems import grant_delay_text
 from coord.cli.database import no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.problems import problem_lines
@@ -77,7 +78,7 @@ def notices(summary: Summary) -> list[str]:
             "ends all sessions, and delays lock grants until their leases have expired."
         ]
     if delay := summary["grants_delayed_s"]:
-        return [f"Lock grants are delayed for up to {delay:.0f} s, until an earlier epoch's leases have expired."]
+        return [grant_delay_text(delay)]
     return []
 
 
@@ -94,7 +95,8 @@ def lines(summary: Summary) -> list[str]:
             f"keys {summary['keys']}  last write {summary['idle_s']:.0f} s ago"
         ),
         *(table(header, rows, numbers, lambda row: RED * (row[-1] == "overdue")) if rows else ["no open sessions"]),
-        *(style(notice, YELLOW) for notice in notices(summary)),
+        # A delay that has already started is listed with the problems.
+        *(style(notice, YELLOW) for notice in notices(summary) if summary["needs_epoch"]),
     ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from coord._consensus.wire.job_pause import Pause
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.timetable import Timetable
+from coord._features.dashboard.job_rows import retry_time
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
@@ -32,12 +34,13 @@ def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[
 
 
 def job_table(jobs: dict[str, JobStatus]) -> list[str]:
-    rows = []
+    rows, now = [], timestamp()
+    retries = {name: f"in {math.ceil(at - now)} s" for name, job in jobs.items() if (at := retry_time(job, now))}
     for name, job in jobs.items():
         last = next(([_result(one), zoned_time(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
         schedule = ["-", "-"] if job.schedule is None else [_next_due(job.schedule, job.state), str(len(job.workers))]
-        rows.append([name, job.state, *last, *schedule])
-    header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS"
+        rows.append([name, job.state, *last, *schedule, *([retries.get(name, "-")] if retries else [])])
+    header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS", *(["RETRY"] if retries else [])
     return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
 
 

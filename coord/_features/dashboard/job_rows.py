@@ -26,6 +26,19 @@ def last_error(job: JobStatus) -> str:
     return "" if last is None or last.state == DONE else _first_line(last.error) or "its worker died or lost the lock"
 
 
+def retry_time(job: JobStatus, now: float) -> float | None:
+    """Return the Unix time at which the retry delay of a failing schedule ends, or None if it is not waiting for that.
+
+    Records do not store the `attempts` option, so the period may have no attempt left.
+    """
+    if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
+        return None
+    last = job.attempts[0]
+    if last.retry_at is None or (last.triggered_by and not job.schedule.overdue):  # a backfill or a repeat
+        return None
+    return last.retry_at if now < last.retry_at < (_next_due(job, now) or 0.0) else None
+
+
 def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
     schedule, pause = job.schedule, job.pause if job.state == PAUSED else None
     when = schedule and (
@@ -36,6 +49,7 @@ def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
         "state": state_of(job),
         "schedule": when,
         "next": _next_due(job, now),
+        "retry_at": retry_time(job, now),
         "overdue": schedule.overdue if schedule else 0.0,
         "pause": pause and {"by": pause.by, "reason": pause.reason, "since": pause.since, "until": pause.ends},
         "workers": len(job.workers),

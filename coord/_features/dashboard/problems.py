@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -13,7 +14,7 @@ from coord._features.jobs.records import PAUSED, RUNNING
 LONG_WAIT_SECONDS = 60.0
 _LISTED_MAX = 50
 #: Worst first.
-_KINDS = "unreachable", "quorum", "stale", "failing", "unserved", "overdue", "lock wait", PAUSED
+_KINDS = "unreachable", "quorum", "stale", "delayed", "failing", "unserved", "overdue", "lock wait", PAUSED
 
 
 class Problem(NamedTuple):
@@ -44,6 +45,13 @@ def find_problems(
     return {"problems": [problem._asdict() for problem in found[:_LISTED_MAX]], "problem_count": len(found)}
 
 
+def grant_delay_text(seconds: float) -> str:
+    return (
+        f"No lock is granted and no job starts for up to {math.ceil(seconds)} s more. The group is new, restored or "
+        "restarted, and waits until any earlier lock holder has timed out. No action is needed."
+    )
+
+
 def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
     if report.get("problem"):
         yield Problem("unreachable", report["group"], report["problem"])
@@ -51,6 +59,9 @@ def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
         yield Problem("quorum", report["group"], "The group has no quorum, so no job starts and no lock is granted.")
     elif outdated:
         yield Problem("stale", report["group"], f"This list may be incomplete. {outdated}")
+    # A delay that has run out is reported as one nanosecond until a running process ends it.
+    if (delay := report.get("grants_delayed_s", 0.0)) > 0.001:
+        yield Problem("delayed", report["group"], grant_delay_text(delay))
     for shards in report.get("shards", ()):
         if shards["unowned"]:
             yield Problem("unserved", shards["name"], f"{shards['unowned']} of {shards['items']} shards have no owner.")

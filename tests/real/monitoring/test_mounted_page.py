@@ -151,6 +151,25 @@ def test_all_actions(app, here):
     assert page.text(".result.bad") == f"{HOSTILE}."
 
 
+def test_a_failing_schedule_shows_its_retry(app, here):
+    page = app.page
+    here.schedule("sync", "0 0 1 1 *", immediately=True, retry=600)(lambda: 1 / 0)
+    page.until(lambda: re.fullmatch(r"retry in \d+ min", "".join(page.texts(".job .next"))))
+    page.click(".job .toggle")
+    page.until(lambda: re.match(r"in \d+ min", page.fact("Retry")))
+
+
+def test_intervals_have_units_and_only_a_search_shows_internal_keys(app, here):
+    page = app.page
+    for name, seconds in ("a", 3600), ("b", 5400), ("c", 90), ("d", 172800):
+        store_schedule(here, name, seconds, "UTC", 1000)
+    here.config["limit"] = 1
+    page.until(lambda: page.texts(".job .schedule") == ["every 1 h", "every 90 min", "every 90 s", "every 2 d"])
+    page.until(lambda: [row[0] for row in page.rows("keys")] == ["limit"])
+    page.find("#search").send_keys("coord/schedule")
+    page.until(lambda: len(page.rows("keys")) == 4)
+
+
 def test_the_keyboard_is_enough_and_refreshes_disturb_nothing(app, here):
     page = app.page
     for name in ("a", "b"):

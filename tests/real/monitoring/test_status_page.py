@@ -243,7 +243,7 @@ def check_the_report_of_an_elastic_group(page):
         assert (page.fact("Learners"), page.fact("Spares")) == ("1", "12")
         assert re.sub(r"\d+ min", "N min", page.text("#notice")) == (
             "The group was recovered from a lost majority N min ago. Acknowledged writes may be lost. "
-            f"The group will start granting locks in 42 s. This host: {HOSTILE}."
+            f"This host: {HOSTILE}."
         )
         elastic.update(spares=None, spare_count=None, started_empty=now)
         page.until(lambda: page.fact("Spares") == "see Raft leader", "a follower does not guess")

@@ -4,11 +4,15 @@
 
 from __future__ import annotations
 
+import re
+import time
+
 import pytest
 
 import coord
 from cli.harness import output, parsed
 from coord._backends.control import operations
+from coord._consensus.machine.gate import Gate
 from etcd.conftest import shared_etcd  # noqa: F401
 from frameworks.conftest import directory  # noqa: F401
 from mounting.viewer import Viewer, declare_failing_once
@@ -43,3 +47,23 @@ def test_an_older_member_is_not_asked_for_problems(directory, monkeypatch):
     monkeypatch.delitem(operations.OPERATIONS, "problems")
     with coord.open(data_dir=directory, options=STEADY):
         assert "problems" not in parsed("status", "-d", str(directory))
+
+
+def test_the_job_list_shows_a_pending_retry(directory):
+    with coord.open(data_dir=directory, options=STEADY) as here:
+        here.schedule("sync", "0 0 1 1 *", immediately=True, retry=600)(lambda: 1 / 0)
+        Viewer.of(here).await_state("sync", "failing")
+        header, row = output("job", "ls", "-d", str(directory)).splitlines()
+    assert header.split()[-2:] == ["WORKERS", "RETRY"]
+    assert re.search(r" in \d+ s$", row.rstrip())
+
+
+def test_a_grant_delay_precedes_the_jobs_that_it_makes_late(directory, monkeypatch):
+    with coord.open(data_dir=directory, options=STEADY, mode="thread") as here:
+        now = time.time()
+        here.config["coord/schedule/late/x"] = {"when": 60, "tz": "UTC", "next": now - 100, "renewed": now}
+        here.config["coord/serving/worker"] = ["late/x"]
+        monkeypatch.setattr(Gate, "remaining", lambda self, now: 41_500_000_000)
+        Viewer.of(here).await_problems(("delayed", "coord"), ("overdue", "late"))
+        first = output("status", "-d", str(directory)).splitlines()[0]
+    assert first.startswith("delayed: coord: No lock is granted and no job starts for up to 42 s more.")

@@ -30,8 +30,8 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
-from coord._features.hold import Hold, give_up, requirement
-from coord._features.lock import Lock
+from coord._features.hold import Hold, requirement
+from coord._features.lock import Lock, abandon
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.gil import yield_gil
@@ -271,36 +271,43 @@ class ConfigMap(MutableMapping[str, Any]):
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
         queue = Lock(self._caller, _QUEUE + key[-_QUEUE_KEY_LENGTH:], fenced=True)
-        update_lock: Hold | None = None
         try:
-            if loop.clock() < self._contested.get(key, 0.0):
+            value = self._update(key, fn, default, queue, deadline)
+            abandon(queue)
+        except BaseException:
+            abandon(queue)
+            raise
+        return value
+
+    def _update(self, key: str, fn: Callable[[Any], Value], default: Any, queue: Lock, deadline: float) -> Any:
+        """Retry the update until it succeeds. The caller must release `queue`."""
+        loop = self._caller.running_loop()
+        update_lock: Hold | None = None
+        if loop.clock() < self._contested.get(key, 0.0):
+            update_lock = self._acquire_update_lock(queue, deadline)
+        entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
+        while True:
+            value = check_result(fn(default if entry is None else entry.value), "update")
+            revision = ABSENT if entry is None else entry.revision
+            left = deadline - loop.clock()
+            if left <= 0:
+                raise Unavailable(
+                    f"Could not update {key!r} in time, because other writers kept changing it. Try again."
+                )
+            try:
+                self.compare_and_set(key, value, revision=revision, timeout=left)
+                return value
+            except Conflict:
+                # A plain read sees the conflicting write, because it is never older than the last response.
+                entry = self._entry_by(key, deadline)
+                if entry is not None and entry.revision == revision:
+                    raise  # no other write came first: the key belongs to another session
+            if len(self._contested) >= _CONTESTED_KEYS_MAX:
+                self._contested.clear()
+            self._contested[key] = loop.clock() + _CONTESTED_SECONDS
+            if update_lock is None:
                 update_lock = self._acquire_update_lock(queue, deadline)
-            entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
-            while True:
-                value = check_result(fn(default if entry is None else entry.value), "update")
-                revision = ABSENT if entry is None else entry.revision
-                left = deadline - loop.clock()
-                if left <= 0:
-                    raise Unavailable(
-                        f"Could not update {key!r} in time, because other writers kept changing it. Try again."
-                    )
-                try:
-                    self.compare_and_set(key, value, revision=revision, timeout=left)
-                    return value
-                except Conflict:
-                    # A plain read sees the conflicting write, because it is never older than the last response.
-                    entry = self._entry_by(key, deadline)
-                    if entry is not None and entry.revision == revision:
-                        raise  # no other write came first: the key belongs to another session
-                if len(self._contested) >= _CONTESTED_KEYS_MAX:
-                    self._contested.clear()
-                self._contested[key] = loop.clock() + _CONTESTED_SECONDS
-                if update_lock is None:
-                    update_lock = self._acquire_update_lock(queue, deadline)
-                    entry = self._entry_by(key, deadline)
-        finally:
-            if update_lock is not None:
-                give_up(update_lock)
+                entry = self._entry_by(key, deadline)
 
     def transaction(self, *, timeout: float | timedelta | None = None) -> Transaction:
         """Start a transaction, whose changes apply atomically at one revision: `with cfg.transaction() as t: ...`."""

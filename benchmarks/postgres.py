@@ -83,18 +83,24 @@ def _speed(system: str, address: str, count: int, seconds: float) -> tuple[float
     """Return the median milliseconds of a pair at a low rate, and the pairs per second with own locks and with one."""
     group = secrets.token_hex(4)
 
-    def work(number: int, wait_for_all: Callable[[], object]) -> list[list[float]]:
+    def work(number: int, wait_for_all: Callable[[], object]) -> list[tuple[float, list[float], float]]:
         lock, found = _locker(system, address, group), []
         _pairs(lock, f"own-{number}", 0.05, 0.01)
         for name, step in (f"own-{number}", 0.025), (f"own-{number}", 0.0), ("common", 0.0):
             wait_for_all()
             time.sleep(number * step)
-            found.append(_pairs(lock, name, seconds, count * step))
+            found.append((time.monotonic(), _pairs(lock, name, seconds, count * step), time.monotonic()))
         wait_for_all()
         return found
 
-    paced, own, common = (list(itertools.chain(*times)) for times in zip(*_in_workers(count, work), strict=True))
-    return 1000 * statistics.median(paced), len(own) / seconds, len(common) / seconds
+    paced, own, common = zip(*_in_workers(count, work), strict=True)
+    return 1000 * statistics.median(pair for _, pairs, _ in paced for pair in pairs), _rate(own), _rate(common)
+
+
+def _rate(runs: tuple[tuple[float, list[float], float], ...]) -> float:
+    """Return the pairs per second from the first start to the last end, because many workers do not start together."""
+    starts, pairs, ends = zip(*runs, strict=True)
+    return sum(map(len, pairs)) / (max(ends) - min(starts))
 
 
 def speed(systems: dict[str, str], arguments: argparse.Namespace) -> None:

@@ -379,6 +379,7 @@ class PostgresEngine(EngineBase):
         if pending is not None and isinstance(response, Page) and pending.head == math.inf:
             pending.appended, pending.head = response.appended, response.head
         follower.receive(response)
+        self._publish(notify=False)
         if follower.problem:
             self._retry_at = now + self._rng.uniform(*_RETRY_SECONDS)
             self._warn()
@@ -419,19 +420,21 @@ class PostgresEngine(EngineBase):
     def _apply(self, row: Row) -> None:
         state, pending = self.state, self._pending
         is_own = pending is not None and row.id.position == pending.appended
+        if is_own:
+            self._publish(notify=False)
         renewed, outcomes = state.apply(row)
         if renewed:
             self._silence.renewed(state, renewed, self.now)
         for session, sequence, reply in outcomes:
             if session == self.numbering.session:
                 self._settle(sequence, reply)
-        self._publish(notify=is_own)
         if state.is_checkpoint:
             machine = self.machine
             self._hash_reports = [commands.report_hash(self.identity.name, machine.applied_index, machine.state_hash)]
             if is_own:
                 self._upload = Upload(state, self._background)
         if is_own and pending is not None:
+            self._publish(notify=True)
             self._stamp, self._time = (row.id.wall, pending.sent_at), (self.machine.time, self.now)
             self._tick_delay = self._rng.uniform(0.1, 1)
             if pending.renewal is not None and pending.renewal[0] == renewed:
@@ -464,7 +467,7 @@ class PostgresEngine(EngineBase):
                 self._answers.append((proposal.done, reply))
 
     def _publish(self, notify: bool) -> None:
-        """Report the last row's effects to this process. The row's writer also notifies the others that it affects."""
+        """Report the latest rows' effects to this process. A row's writer also notifies the others that it affects."""
         machine = self.machine
         changes, events = machine.take_changes() if machine.pending_changes else (), machine.take_lock_events()
         if notify:

@@ -43,7 +43,7 @@ def statements(group: str, request: Read | Fetch) -> str:
         text += f"{_BEGIN}{append(group, request.after, request.body, request.begins_epoch)};COMMIT;"
     if request.save:
         text += f"{_BEGIN}{save(group, request.save)};COMMIT;"
-    return f"{text}{_BEGIN}SELECT * FROM coord.read({group}, {request.after.position:d}, {request.after.wall:d});COMMIT"
+    return f"{text}SELECT * FROM coord.read({group}, {request.after.position:d}, {request.after.wall:d})"
 
 
 def append(group: str, after: RowId, body: bytes, begins_epoch: bool) -> str:

@@ -23,8 +23,9 @@ from coord.health import Health
 NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}
 #: Classes of `coord.aio` whose synchronous counterpart has another name.
 COUNTERPARTS = {"Subscription": "Watch"}
-#: Members that only coord calls.
+#: Members that only coord or a framework uses.
 INTERNAL = {
+    **{kind: {"do_not_call_in_templates"} for kind in ("Election", "Lock", "Shards")},
     "Watch": {
         *("abort", "begin_at", "begin_with", "conflates", "end", "has_callback"),
         *("is_over", "notify_again", "put", "take", "when_over", "would_miss"),

@@ -118,6 +118,7 @@ def test_a_frozen_worker_with_an_unread_result_does_not_block_writes(deploy):
     deployment = deploy(session_ttl=MAX_WAIT, **LARGE_VALUES)
     frozen, other = deployment.spawn(), deployment.spawn()
     frozen.call("write")
+    frozen.call("entries")  # the write's notification has now been sent, so the next request appends a row
     assert "coord.append" in deployment.freeze_with_unread_result(frozen, other)
     key = other.call("write")
     assert deployment.blocked_queries()

@@ -68,7 +68,7 @@ def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
         pytest.skip("there is no other Python here")
     # The simulation needs no socket, and msgpack works without its extension: so no packages need be built for it.
     (tmp_path / "zmq").mkdir()
-    for module in ("__init__", "utils"):
+    for module in ("__init__", "backend", "utils"):
         (tmp_path / "zmq" / f"{module}.py").write_text(
             "from unittest.mock import MagicMock\n\n\ndef __getattr__(name):\n    return MagicMock()\n"
         )

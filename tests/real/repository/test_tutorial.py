@@ -118,8 +118,7 @@ def test_the_tutorial_works_as_written(reader: Reader) -> None:
     done = len(reader.sees("machines.txt", 1))
     reader.sees("machines.txt", done + 1)
     restarted = reader.types(power_on + "echo $!").split()[-1]
-    until(
-        lambda: restarted in [line[1] for line in reader.sees("machines.txt", 1)], "the restarted machine takes a run"
-    )
+    # One worker is preferred for all runs, and it need not be the restarted one.
+    until(lambda: re.search(rf"\b[abc]-{restarted}\b", reader.types("coord job show reports -d a")), "it serves again")
     reader.types(end_machines)
     check_each_sent_once(reader.sees("machines.txt", 1))

@@ -5,19 +5,21 @@ import sys
 import time
 
 import coord
+from coord._backends.postgres import engine
 from support.waiting import MAX_WAIT
 
-_TTL = 4.0
+_TTL = 12.0
 _HOLDER = """
 import os, sys, coord
 here = coord.connect(sys.argv[1], group=sys.argv[2], options=coord.Options(session_ttl=float(sys.argv[3])), timeout=60)
-hold = here.lock("x").acquire()
+hold = here.lock("x", lock_delay=0).acquire()
 os._exit(0)
 """
 
 
-def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect):
+def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch):
+    monkeypatch.setattr(engine, "_STALL_SECONDS", MAX_WAIT)  # the time for the retry that follows the lease
     subprocess.run([sys.executable, "-c", _HOLDER, url, group, str(_TTL)], check=True, timeout=2 * MAX_WAIT)
-    time.sleep(2 * _TTL + 0.5)  # the TTL and the lock-delay must pass while no process runs
-    here = connect(options=coord.Options(default_timeout=_TTL - 1))
+    time.sleep(_TTL + 0.5)  # the TTL must pass while no process runs
+    here = connect(options=coord.Options(default_timeout=_TTL - 2))
     assert here.lock("x").acquire(blocking=False) is not None

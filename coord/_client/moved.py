@@ -6,4 +6,8 @@ from coord.errors import Moved
 
 
 def moved(to: str) -> Moved:
-    return Moved(f"The group is moving or has moved to {to}. Nothing was changed. Connect to that address.", to=to)
+    return Moved(
+        f"The group is moving or has moved to {to}. Nothing was changed. Restart this process with that address, for "
+        "example in COORD_ENDPOINTS.",
+        to=to,
+    )

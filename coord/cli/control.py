@@ -33,7 +33,8 @@ _NOT_ON_POSTGRES = {
     ),
     "txn": "the group has no two-phase commits",
     "register": "the group has no registers. Use `coord put --if-revision`",
-    "move": "the group cannot be closed. `coord snapshot save` exports its state",
+    "move": "the group cannot be closed. `coord snapshot save` exports its state. To move an embedded group here, "
+    "select it with --data-dir DIR",
 }
 #: Seconds to wait for the answer to a non-blocking lock request. On PostgreSQL, the command itself may have to time a
 #: dead holder's lease first.

@@ -1,51 +1,54 @@
-"""`coord move`: migrates a group to etcd, or undoes an incomplete move.
+"""`coord move`: migrates a group to etcd or PostgreSQL, or undoes an incomplete move.
 
-The steps are: claim the namespace in etcd, close the group, wait for its holds to end, copy the keys, raise the epoch,
-hand over, and open the namespace. The command keeps no state, and each step is conditional on the attempt in which it
-started. Before the handover, the group's log arbitrates between a move and an undo, so an undo does not need etcd.
-After the handover, the claim in etcd arbitrates.
+The steps are: claim the group's name at the destination, close the group, wait for its holds to end, copy the data,
+hand over, and open the new group. The command keeps no state, and each step is conditional on the attempt in which it
+started. Before the handover, the group's log arbitrates between a move and an undo, so an undo does not need the
+destination. After the handover, the claim arbitrates.
 
-`coord._consensus.machine.move` implements the closed group, and `coord.cli.move_target` sends the requests to etcd.
+`coord._consensus.machine.move` implements the closed group, and `coord.cli.move_target` describes the destination.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import time
-from contextlib import closing
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from functools import partial
 
 from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
 from coord._backends.extras import loading
+from coord._backends.settings import merge
 from coord._backends.stores import is_postgres_url
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord._consensus.machine.move import MoveProgress
+from coord._consensus.storage.directory import is_locked
 from coord._platform.clock import clock
-from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
+from coord.cli.control import add_node_arguments, add_timeout, client_of, data_dir_of, seconds
+from coord.cli.move_target import NamespaceClaim, Target
 from coord.cli.output import complain, print_json, printable
+from coord.cli.remote import start_within_limit
+from coord.cli.standby import require_single, standby_worker
+from coord.cli.stopped import read_directory
 from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
 
-if TYPE_CHECKING:
-    from coord.cli.move_target import EtcdTarget, Key, NamespaceClaim
-
 #: Seconds between checks for remaining holds.
 _POLL_SECONDS = 0.5
-#: Seconds allowed for receiving all keys from the member, which already has them in memory.
-_KEYS_SECONDS = 600.0
 
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "move",
-        help="close the group and migrate its keys to an etcd cluster",
-        description="Close the group to writes and lock grants, wait until all locks are released, and copy the keys "
-        "to etcd. An interrupted move can be repeated or undone.",
+        help="close the group and migrate its data to PostgreSQL or etcd",
+        description="Close the group to writes and lock grants, wait until all locks are released, and copy its data "
+        "to PostgreSQL or etcd. An interrupted move can be repeated or undone.",
     )
     parser.add_argument(
         "--to",
         metavar="ADDRESS",
-        help="the etcd cluster, as etcd://HOST:PORT,...; the address is shown to clients with any credentials removed",
+        help="a postgresql:// URL, or etcd://HOST:PORT,...; the address is shown to clients without its credentials",
     )
     parser.add_argument("--undo", action="store_true", help="reopen the group, unless the move is complete")
     parser.add_argument(
@@ -61,24 +64,35 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def run(args: argparse.Namespace) -> int:
     if not (args.to or args.undo):
-        raise CommandError("Pass either --to etcd://HOST:PORT,... or --undo.", USAGE)
-    if is_postgres_url(args.to):
-        raise CommandError(
-            "`coord move` migrates only to etcd. Nothing was changed. For PostgreSQL, run `coord snapshot save FILE`, "
-            "and then `coord snapshot restore FILE --endpoints URL`.",
-            USAGE,
-        )
-    mover = _Mover(args)
-    to = None
-    if args.undo:
-        mover.undo()
-    else:
-        to = mover.move()
+        raise CommandError("Pass --to with a postgresql:// or etcd:// address, or pass --undo.", USAGE)
+    with _running_member(args):
+        mover, to = _Mover(args), None
+        if args.undo:
+            mover.undo()
+        else:
+            to = mover.move()
     if args.output == "json":
         print_json({"group": mover.group, "to": to})
     else:
         print(f"group {mover.group!r} " + (f"has moved to {printable(to)}" if to else "is open"))
     return OK
+
+
+@contextmanager
+def _running_member(args: argparse.Namespace) -> Iterator[None]:
+    """Run the group's only member in this process if the application is stopped."""
+    path = data_dir_of(args)
+    if path is None or is_locked(path) or (stored := read_directory(path)) is None:
+        yield
+        return
+    require_single(stored)
+    member = stored.coordinator
+    create = partial(standby_worker, os.path.realpath(path), member.name, member.group)
+    worker = start_within_limit(create, args.timeout, member.machine.locks.gate.ttl_max)
+    try:
+        yield
+    finally:
+        worker.stop()
 
 
 class _Mover:
@@ -94,25 +108,30 @@ class _Mover:
         self._source: str = status["cluster_id"]
 
     def move(self) -> str:
-        """Run the move. Return the etcd address to which the old group now redirects its clients."""
+        """Run the move. Return the address to which the old group now redirects its clients."""
         with closing(self._target()) as target:
             if self._seen.stage == OPEN:
                 self._close(target)
             claim = target.find(self._seen.claim)
             self._check_attempt(claim)
-            if self._seen.stage == CLOSED:
-                self._hand_over(target, claim)
-            if self._seen.stage == HANDED_OVER and self._seen.attempt == self._attempt:
-                target.open(claim)
+            try:
+                if self._seen.stage == CLOSED:
+                    self._hand_over(target, claim)
+                if self._seen.stage == HANDED_OVER and self._seen.attempt == self._attempt:
+                    target.open(claim)
+            except (CommandError, CoordError) as error:
+                code = error.code if isinstance(error, CommandError) else exit_code(error)
+                remedy = "The group stays closed. Repeat the move, or pass --undo."
+                raise CommandError(f"{str(error).rstrip('.')}. {remedy}", code) from error
             claim = target.find(claim.id)
             self._check_attempt(claim)
             if not claim.opened:
-                raise CommandError("The move is incomplete because its marker key in etcd was modified. Run it again.")
+                raise CommandError(f"The move is incomplete: its marker in {target.address} changed. Repeat it.")
         return self._seen.to
 
-    def _close(self, target: EtcdTarget) -> None:
+    def _close(self, target: Target) -> None:
         self._check_registers()
-        # Claim before closing: callers switch to etcd once the group is closed, while others may still hold locks here.
+        # Claim before closing: callers switch once the group is closed, while others may still hold locks here.
         claim = target.claim(self._source, self._attempt)
         self._check_attempt(claim)
         if claim.opened and self._query().stage == OPEN:
@@ -120,18 +139,12 @@ class _Mover:
         self._step(CLOSED, target.address, claim.id)
         self._check_attempt(claim)
 
-    def _hand_over(self, target: EtcdTarget, claim: NamespaceClaim) -> None:
-        try:
-            self._await_holds()
-            if (self._seen.attempt, self._seen.stage) != (self._attempt, CLOSED):
-                return
+    def _hand_over(self, target: Target, claim: NamespaceClaim) -> None:
+        self._await_holds()
+        if (self._seen.attempt, self._seen.stage) == (self._attempt, CLOSED):
             self._check_registers()
-            if target.copy(claim, self._keys()):
-                target.raise_epoch(self._seen.epoch)
+            if target.copy(claim, self._seen):
                 self._step(HANDED_OVER, self._seen.to, claim.id)
-        except (CommandError, CoordError) as error:
-            code = error.code if isinstance(error, CommandError) else exit_code(error)
-            raise CommandError(f"{error}. The group stays closed. Repeat the move, or pass --undo.", code) from error
 
     def _await_holds(self) -> None:
         deadline, reported = clock() + self._args.wait, ""
@@ -142,13 +155,6 @@ class _Mover:
                 complain(f"the group is closed; waiting for {(reported := awaited)}")
             time.sleep(_POLL_SECONDS)
             self._seen = self._query()
-
-    def _keys(self) -> list[Key]:
-        # The cluster time was read before this clock, so no key expires early.
-        now, then, timeout = clock(), self._seen.time, self._args.timeout
-        with client_of(self._args) as client:
-            rows = client.stream("move_keys", reply_timeout=timeout + _KEYS_SECONDS, timeout=timeout)
-            return [(key, value, now + (end - then) / 1e9 if end else None) for key, value, end in rows]
 
     def undo(self) -> None:
         while self._seen.attempt == self._attempt:
@@ -172,13 +178,13 @@ class _Mover:
                 if claim is not None and (claim.id == self._seen.claim or claim.source == self._source):
                     target.reset_claim(claim, self._source, self._attempt + 1)
         except (CommandError, CoordError) as error:
-            complain(f"Copied keys may remain in etcd until the next move, or until you run --undo with --to: {error}")
+            complain(f"Copied data may remain until the next move, or until you run --undo with --to: {error}")
 
     def _check_attempt(self, claim: NamespaceClaim) -> None:
         if self._seen.attempt != self._attempt:
             raise CommandError("The move was undone while this command was running. To move the group, run it again.")
         if claim.attempt != self._attempt:
-            raise CommandError("This move was undone in etcd, but not yet in the group. Run coord move --undo.")
+            raise CommandError("This move was undone only at its destination. Run `coord move --undo` again.")
 
     def _check_registers(self) -> None:
         if self._seen.roster_epoch and not self._args.without_registers:
@@ -198,12 +204,18 @@ class _Mover:
         with client_of(self._args) as client:
             return MoveProgress(*client.call("move", self._args.timeout, step=step))
 
-    def _target(self) -> EtcdTarget:
-        # Imported here because it needs the etcd extra, which other commands must work without.
-        with loading("etcd"):
-            from coord.cli.move_target import EtcdTarget
+    def _target(self) -> Target:
+        # Each destination needs an extra, which other commands must work without.
+        address = self._args.to or self._seen.to
+        if is_postgres_url(address):
+            with loading("PostgreSQL"):
+                from coord.cli.move_postgres import PostgresTarget
 
-        return EtcdTarget(self._args.to or self._seen.to, self.group, self._args.timeout)
+            return PostgresTarget(merge({"endpoints": address, "group": self.group}, {"endpoints": "--to"}), self._args)
+        with loading("etcd"):
+            from coord.cli.move_etcd import EtcdTarget
+
+        return EtcdTarget(address, self.group, self._args)
 
 
 def _awaited(seen: MoveProgress) -> str:

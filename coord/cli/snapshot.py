@@ -329,17 +329,21 @@ def _save_member(args: argparse.Namespace) -> tuple[BackupMetadata, str]:
 def _save_running(args: argparse.Namespace, client: ControlClient) -> BackupMetadata:
     if not args.without_registers and client.call("settings", args.timeout).get("registers"):
         raise CommandError(_HAS_REGISTERS)
-    items = client.stream(
-        "snapshot", reply_timeout=args.timeout + _TRANSFER_SECONDS, linearizable=not args.local, timeout=args.timeout
-    )
-    first = next(items, None)
-    if not isinstance(first, bytes):
-        raise CommandError("The member's response has an unknown format. Use the coord command of the same release.")
-    saved = write_file(args.file, _decode("the member's response", first), _checked(items))
+    saved = write_file(args.file, *request_state(client, args.timeout, linearizable=not args.local))
     # Verify the file now, because it may not be read again until it is needed.
     with open_file(args.file):
         pass
     return saved
+
+
+def request_state(
+    client: ControlClient, timeout: float, *, linearizable: bool = True
+) -> tuple[BackupMetadata, Iterator[bytes]]:
+    """Return the metadata of a running member's state, and its chunks, which must be read before `client` closes."""
+    chunks = _checked(
+        client.stream("snapshot", reply_timeout=timeout + _TRANSFER_SECONDS, linearizable=linearizable, timeout=timeout)
+    )
+    return _decode("the member's response", next(chunks, b"")), chunks
 
 
 def _checked(items: Iterator[Any]) -> Iterator[bytes]:

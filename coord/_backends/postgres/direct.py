@@ -10,7 +10,7 @@ import psycopg
 from coord._backends.postgres import sql
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.body import damaged
-from coord._backends.postgres.link import Fetch, Fetched, Page, Read
+from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read
 from coord._backends.postgres.login import describe, log_in
 from coord._backends.postgres.snapshots import Download
 from coord._backends.postgres.state import LogState
@@ -68,6 +68,8 @@ class Database:
                 state.machine.take_session_events()
                 if state.last.position == page.head:
                     return state, page.is_intact
+            if isinstance(page, Page) and page.head == CLAIM_POSITION:
+                raise Unavailable(f"{CLAIMED}.")
             state = None
         raise damaged("coord.log lacks the rows that follow the snapshot")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from coord._backends.postgres.body import Body
-from coord._backends.postgres.link import Fetch, Fetched, Page, Read, Row
+from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read, Row
 from coord._backends.postgres.snapshots import Download
 from coord._backends.postgres.state import LogState
 from coord._consensus.machine import commands
@@ -100,7 +100,7 @@ class Follower:
 
     def _reload(self, page: Page) -> None:
         if self._rebuilt is not None:
-            self.problem = _MISSING
+            self.problem = CLAIMED if page.head == CLAIM_POSITION else _MISSING
         elif page.is_known is False:
             self._has_diverged = True
         self.is_synced = self._needs_epoch = False

@@ -7,6 +7,13 @@ from typing import NamedTuple, Protocol
 
 from coord.errors import CoordError
 
+#: The position of the row with which `coord move` reserves a group. That row is the group's only one.
+CLAIM_POSITION = -1
+CLAIMED = (
+    "`coord move` has reserved this group, and has not stored its data yet. If that command is no longer running, "
+    "repeat it. To start an empty group instead, delete the group's row from coord.log"
+)
+
 
 class RowId(NamedTuple):
     """Identifies a row. After a failover, another row may have the same position, but not the same timestamp."""

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Sequence
 from urllib.parse import quote
 
-from coord._backends.postgres.link import Fetch, Fetched, Page, Part, Read, Row, RowId, Save
+from coord._backends.postgres.link import CLAIM_POSITION, Fetch, Fetched, Page, Part, Read, Row, RowId, Save
 
 #: The first row of a SELECT in text format, or an empty list if it returned none.
 Result = Sequence[bytes | None]
@@ -58,23 +58,49 @@ def save(group: str, step: Save) -> str:
     )
 
 
+def read_claim(group: str) -> str:
+    return f"SELECT encode(body, 'hex') FROM coord.log l WHERE group_name = {group} AND l.position = {CLAIM_POSITION}"
+
+
+def take_claim(group: str, claim: bytes) -> str:
+    """Return statements that block the group's appends, and delete its claim. The last returns a row if it did so."""
+    return (
+        f"{_lock(group)};DELETE FROM coord.log l WHERE group_name = {group} AND l.position = {CLAIM_POSITION} "
+        f"AND body = {_bytes(claim)} RETURNING 1"
+    )
+
+
+def store_claim(group: str, claim: bytes, previous: bytes | None) -> str:
+    return (
+        f"{_BEGIN}{_lock(group) if previous is None else take_claim(group, previous)};"
+        f"INSERT INTO coord.log SELECT {CLAIM_POSITION}, 0, pg_postmaster_start_time(), pg_current_xact_id()::xid, "
+        f"{group}, {_bytes(claim)} WHERE NOT EXISTS (SELECT FROM coord.log WHERE group_name = {group}) "
+        f"AND NOT EXISTS (SELECT FROM coord.snapshot WHERE group_name = {group});COMMIT"
+    )
+
+
+def _lock(group: str) -> str:
+    """Return a statement that takes the same lock as the SQL function that appends a row."""
+    return f"SELECT pg_advisory_xact_lock(1668247410, hashtext({group}))"
+
+
 def response(request: Read | Fetch, results: Sequence[Result]) -> Page | Fetched:
     """Return the response to `request`, given the result of each SELECT in its message."""
     if isinstance(request, Fetch):
         if not results[0]:
             return Fetched(None)
         position, wall, body = results[0]
-        return Fetched(Part(RowId(int(position or 0), int(wall or 0)), request.number, _unhex(body)))
+        return Fetched(Part(RowId(int(position or 0), int(wall or 0)), request.number, unhex(body)))
     head, intact, known, page = results[-1]
     appended = int(results[0][0] or 0) if request.body else 0
-    return Page(appended, int(head or 0), intact == b"t", None if known is None else known == b"t", _rows(_unhex(page)))
+    return Page(appended, int(head or 0), intact == b"t", None if known is None else known == b"t", _rows(unhex(page)))
 
 
 def _bytes(data: bytes) -> str:
     return f"decode('{data.hex()}', 'hex')"
 
 
-def _unhex(text: bytes | None) -> bytes:
+def unhex(text: bytes | None) -> bytes:
     return bytes.fromhex(text.decode()) if text else b""
 
 

@@ -42,7 +42,7 @@ COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1
 #: Values of `expected`. ANY writes unconditionally, and ABSENT writes only if the key does not exist.
 ANY, ABSENT = -1, 0
 
-#: The stages of a move to etcd. HANDED_OVER means that the copy is complete and etcd may be in use.
+#: The stages of `coord move`. HANDED_OVER means that no hold is left, and the destination may be in use.
 STAGES = OPEN, CLOSED, HANDED_OVER = "open", "closed", "handed over"
 #: The maximum size of a move's address and of its claim.
 ADDRESS_BYTES_MAX = 1024
@@ -223,7 +223,7 @@ def move(
     to: str = "",
     claim: str = "",
 ) -> bytes:
-    """Advance the migration to etcd by one step. See `coord._consensus.machine.move`.
+    """Advance `coord move` by one step. See `coord._consensus.machine.move`.
 
     `before` is the expected current stage, and `after` is the new stage. `attempt` identifies the migration attempt.
 

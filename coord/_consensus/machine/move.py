@@ -1,4 +1,4 @@
-"""Tracks a migration to etcd. The migration closes the group, and this module decides which commands remain allowed.
+"""Tracks a `coord move`. The move closes the group, and this module decides which commands remain allowed.
 
 A closed group accepts no new locks, waiters or two-phase commits. After the existing ones have finished, no key that
 must be moved can change, so movers can copy the data at any time, even concurrently.
@@ -31,9 +31,10 @@ class Move(NamedTuple):
     #: Incremented by each undo, which invalidates all movers that started earlier.
     attempt: int = 0
     stage: str = OPEN
-    #: The etcd address reported to callers. It keeps its value after an undo.
+    #: The new address, which is reported to callers. It keeps its value after an undo.
     to: str = ""
-    #: Identifies the destination in etcd, because one address can lead to different servers.
+    #: Identifies the destination, because one address can lead to different servers. In a group in PostgreSQL, this is
+    #: the claim of the move that created the group.
     claim: str = ""
 
 
@@ -41,7 +42,7 @@ NO_MOVE = Move()
 
 
 class MoveProgress(NamedTuple):
-    """The progress of a migration to etcd, as reported in the reply to `commands.move`.
+    """The progress of a move, as reported in the reply to `commands.move`.
 
     These fields follow (OK, log index, 0) in the reply. The first four are the fields of `Move`.
     """
@@ -80,7 +81,7 @@ def reply(state: SharedState, move: Move, index: int, roster_epoch: int) -> Repl
 
 
 def is_refused(state: SharedState, command: Command) -> bool:
-    """Return whether this session command must be rejected while the group is closed for a migration to etcd."""
+    """Return whether this session command must be rejected while the group is closed."""
     kind = command[0]
     if kind == commands.COMMIT:
         # A caller that retries a decided transaction must get the decision.
@@ -92,7 +93,7 @@ def is_refused(state: SharedState, command: Command) -> bool:
         if kind == commands.PUT
         else [operation[fields.KEY] for operation in command[fields.OPERATIONS]]
     )
-    # A job that could not record its end would run again in etcd.
+    # A job that could not record its end would run again at the destination.
     allowed = (ENDING, *JOB_KEYS) if state.locks.records() else (ENDING,)
     return not (keys and all(key.startswith(allowed) for key in keys))
 

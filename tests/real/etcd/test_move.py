@@ -22,7 +22,7 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
 from coord._consensus.wire.job_summary import record_path
 from coord._consensus.wire.timetable import period_key
-from coord.cli import move_target
+from coord.cli import move_etcd
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -119,7 +119,7 @@ def paused(command, when, meanwhile):
     with (
         mock.patch.object(ControlClient, "_request", counted(ControlClient._request)),
         mock.patch.object(Gateway, "call", counted(Gateway.call)),
-        mock.patch.object(move_target, "_BATCH_KEYS", 2),
+        mock.patch.object(move_etcd, "_BATCH_KEYS", 2),
         suppress(Interrupted),
     ):
         command()
@@ -127,7 +127,7 @@ def paused(command, when, meanwhile):
 
 
 def cut_before(old, step):
-    with mock.patch.object(move_target.EtcdTarget, step, side_effect=Interrupted), suppress(Interrupted):
+    with mock.patch.object(move_etcd.EtcdTarget, step, side_effect=Interrupted), suppress(Interrupted):
         old.move()
 
 
@@ -361,9 +361,9 @@ def test_a_key_that_etcd_refuses_and_an_undo_without_etcd():
         old.node.config["large"] = "x" * 20_000
         assert "rejected the key 'large'" in old.move().stderr and not old.is_open()
         etcd.servers[0].kill()
-        with mock.patch.object(move_target.EtcdTarget, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
+        with mock.patch.object(move_etcd.EtcdTarget, "_deadline", side_effect=lambda: soon() - MAX_WAIT + 0.2):
             done = run("move", "--undo", *old.at, "--timeout=60")
-        assert done.returncode == 0 and "may remain in etcd" in done.stderr and old.is_open()
+        assert done.returncode == 0 and "may remain" in done.stderr and old.is_open()
 
 
 def test_registers_are_left_behind_only_with_the_flag(old):

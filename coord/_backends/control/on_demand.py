@@ -68,7 +68,8 @@ class Control:
         self._start_finished = ReentrantEvent()
         if address is not None or directory is not None:
             # Open the socket inside a loop iteration, because a fork waits for the current iteration to finish.
-            loop.post(self._open)
+            # A posted function would run even after a failed start, when the transport is closed.
+            loop.later(0.0, self._open)
 
     # -- on the loop's thread
 

@@ -21,6 +21,7 @@ from coord._backends.control.errors import CommandError
 from coord._backends.control.listener import SOCKET, address_in, target_of
 from coord._backends.control.protocol import receive_frame, send_frame
 from coord._member.lease_file import read_leases
+from coord._platform import logs
 from coord._platform.clock import clock
 from node.test_lifecycle import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
@@ -101,6 +102,15 @@ def test_the_member_runs_if_the_socket_cannot_be_created(directory: str, caplog:
     assert record.getMessage().startswith("node: the coord command cannot reach this member: control: ")
     assert "is not a socket" in record.getMessage()
     assert (place / SOCKET).read_text() == "mine"
+
+
+def test_a_failed_start_logs_no_second_error(directory: str, caplog: pytest.LogCaptureFixture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        peers = {"a": f"tcp://127.0.0.1:{taken.getsockname()[1]}", "b": f"ipc://{directory}/b"}
+        with pytest.raises(coord.ConfigurationError, match="another process listens"):
+            coord.Node("a", peers=peers, bind=peers["a"], data_dir=f"{directory}/data", registry=None).start()
+    logs.flush(MAX_WAIT)
+    assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
 
 
 @pytest.fixture

@@ -146,4 +146,4 @@ class DnsResolver:
         if answer.error and answer.error != before.error:
             _log.warning("%s: %s. Retrying. Check the name if this persists.", self.seeds, answer.error)
         elif before.error and not answer.error:
-            _log.info("%s resolves again", self.seeds)
+            _log.warning("%s resolves again", self.seeds)

@@ -91,6 +91,8 @@ class OwnSession:
         #: Renewals stop at this time, unless a heartbeat from the application extends it. Any thread may write it.
         self.beat_by = float("inf")
         self._reported_state = SUSPENDED
+        #: The last message was a warning. The recovery is then a warning too, so that the same log level shows both.
+        self._has_warned = False
         #: Called as fn(lease, state) when the state has changed.
         self.watchers: list[Callable[[Lease, str], None]] = []
 
@@ -148,6 +150,7 @@ class OwnSession:
         self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")
         if first and (self.logs_ttl_refusal or not ttl_refusal(reply)):
             _log.warning("%s", self.refusal)
+            self._has_warned = True
 
     def applied(self) -> None:
         """Check whether the latest state update opened or ended the session."""
@@ -344,7 +347,9 @@ class OwnSession:
         if lease.confirmed_at == float("-inf"):
             return  # the lease has not started
         is_clean = lease.ended in ("closed", "stopped")
-        log = _log.info if state == VALID or is_clean else _log.warning
+        is_problem = state != VALID and not is_clean
+        log = _log.warning if is_problem or (state == VALID and self._has_warned) else _log.info
+        self._has_warned = is_problem
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
         if lease.late:
             meaning = meaning.replace(_UNANSWERED, _WAS_PAUSED)

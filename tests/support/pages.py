@@ -21,7 +21,7 @@ PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
 #: Warnings that coord logs when other processes starve it of CPU time.
 _BUSY = re.compile(
     r".*: (the background thread woke [\d.]+ s late\. .*the application holds the GIL or the CPU is overloaded\."
-    r"|its session is JEOPARDY: .*)\n?"
+    r"|its session is (JEOPARDY|VALID): .*)\n?"
 )
 
 

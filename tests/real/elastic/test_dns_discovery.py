@@ -24,6 +24,7 @@ from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import generate
 from coord._consensus.storage.directory import open_directory
+from coord._platform import logs
 from coord._platform.dns import DnsAnswer
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
@@ -125,6 +126,19 @@ def test_a_hanging_lookup_blocks_neither_the_caller_nor_a_forked_child(dns: Name
     assert dns.lookups <= 1
     dns.responds.set()
     assert resolver.wait(MAX_WAIT).addresses == ("tcp://127.0.0.1:7400",)
+
+
+def test_the_recovery_is_logged_at_the_level_of_the_failure(
+    dns: NameServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(dns_seeds, "URGENT_SECONDS", 0.0)
+    monkeypatch.setattr(logs, "REPEATS_MAX", math.inf)  # other tests log the same message
+    resolver = DnsResolver(SEEDS)
+    assert resolver.wait(MAX_WAIT).error
+    dns.hosts = ["127.0.0.1"]
+    assert resolver.wait(MAX_WAIT).addresses
+    logs.flush(MAX_WAIT)
+    assert {one.levelname for one in caplog.records if "resolves again" in one.getMessage()} == {"WARNING"}
 
 
 def test_a_thread_that_cannot_start_is_a_failed_lookup(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -143,6 +143,26 @@ def test_a_paused_member_is_in_jeopardy_until_its_next_renewal(group: Group, cap
     assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
 
 
+@pytest.mark.parametrize("seconds", [4.0, 30.0])
+def test_the_recovery_is_logged_at_the_level_of_the_problem(
+    group: Group, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, seconds: float
+) -> None:
+    logs.flush(60)
+    caplog.clear()
+    monkeypatch.setattr(logs, "REPEATS_MAX", float("inf"))  # other tests log the same message
+    caplog.set_level("INFO", "coord.session")
+    settled(group)
+    victim = followers(group)[0]
+    seen = states_of(victim)
+    group.pause(victim)
+    group.run(seconds)
+    group.resume(victim)
+    group.wait_until(lambda: victim.session.state == VALID and len(seen) >= 2, 60)
+    logs.flush(60)
+    valid = [one for one in caplog.records if f"{victim.name}: its session is VALID" in one.getMessage()]
+    assert [one.levelname for one in valid] == ["INFO", "WARNING"]
+
+
 def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:
     """SIGSTOP: what was believed before is judged by the clock, before anything else has run."""
     settled(group)

@@ -23,6 +23,8 @@ class GateNotice:
 
     def record(self, lock: str, reply: replies.Reply, now: float) -> None:
         """Record the reply to a request for `lock`. Log a warning the first time a reply reports a startup delay."""
+        if reply[0] not in (replies.GRANTED, replies.WAITING, replies.DENIED):
+            return  # a refusal does not show whether the gate is open
         was_closed, wait = now < self._opens_at, replies.gate_wait(reply)
         self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
         if wait > NANOSECONDS and not was_closed:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import pytest
 
 import coord
-from coord._consensus.machine import commands, quotas
+from coord._consensus.machine import commands, quotas, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.version import NEWEST
@@ -23,6 +24,12 @@ def propose(group: Group, command: bytes) -> None:
     loop = caller_of(group.leader()).running_loop()
     loop.call(lambda: loop.engine.core.propose(loop.engine.now, [encode_entry(command)]), 60)
     group.run(1)
+
+
+@pytest.fixture(autouse=True)
+def unlimited_repeats(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the log's rate limit from hiding a message that earlier tests have logged."""
+    monkeypatch.setattr(logs, "REPEATS_MAX", math.inf)
 
 
 @pytest.fixture
@@ -79,7 +86,16 @@ def test_a_schedule_logs_the_wait_and_runs_after_it(group, node, caplog):
     group.wait_until(lambda: runs, 2 * WAIT)
     assert WAIT - 2 < runs[0] - start < WAIT + 3
     logs.flush(60)
-    assert any("Schedules cannot run now" in line and "grants no locks" in line for line in caplog.messages)
+    assert caplog.text.count("grants no locks") == 1
+
+
+def test_a_refused_request_does_not_repeat_the_warning(group, node, caplog):
+    assert node.lock("a").acquire(blocking=False) is None
+    requests = caller_of(node).running_loop().engine.requests
+    requests.gate.record("a", (replies.QUEUE_FULL, 1), caller_of(node).running_loop().clock())
+    assert node.lock("b").acquire(blocking=False) is None
+    logs.flush(60)
+    assert caplog.text.count("grants no locks") == 1
 
 
 def test_changes_of_leader_do_not_shorten_the_wait(group, node):

@@ -106,6 +106,8 @@ INTERNAL = {
 DECORATOR_TYPES = {
     "Decorator[None]": ") -> Callable[[Function], Function]",
     "AsyncDecorator[None]": ") -> Callable[[Function], Function]",
+    "LeaderDecorator[None]": ") -> Callable[[Function], Function]",
+    "AsyncLeaderDecorator[None]": ") -> Callable[[Function], Function]",
     "JobDecorator": ") -> Callable[[Function], Job]",
     "AsyncJobDecorator": ") -> Callable[[Function], AsyncJob]",
 }

@@ -38,6 +38,28 @@ def locks() -> None:
     here.get("k")  # type: ignore[attr-defined]
 
 
+def increment(value: int) -> int:
+    return value + 1
+
+
+async def increment_async(value: int) -> int:
+    return value + 1
+
+
+def updated() -> int:
+    assert_type(here.config.update("k", increment), int)
+    assert_type(here.register("r").update(increment), int)
+    return here.config.update("k", lambda value: int(value) + 1, default=0)
+
+
+async def updated_async() -> int:
+    assert_type(await there.config.update("k", increment), int)
+    assert_type(await there.config.update("k", increment_async), int)
+    assert_type(await there.register("r").update(increment), int)
+    assert_type(await there.register("r").update(increment_async), int)
+    return await there.config.update("k", lambda value: int(value) + 1, default=0)
+
+
 @here.locked("x")
 def plain(customer: int, dry_run: bool = False) -> str:
     return ""
@@ -65,6 +87,16 @@ def hold_by_keyword(customer: int, *, hold: coord.Hold) -> str:
 
 @here.leader_only("x")
 def maybe_leading(customer: int, leadership: coord.Leadership) -> str:
+    return ""
+
+
+@here.leader_only("x")
+def leadership_first(leadership: coord.Leadership, customer: int) -> str:
+    return ""
+
+
+@here.leader_only("x")
+def given_a_hold(hold: coord.Hold, customer: int) -> str:
     return ""
 
 
@@ -117,6 +149,14 @@ class Billing:
     def fenced(self, customer: int, hold: coord.Hold) -> str:
         return ""
 
+    @here.locked("x")
+    def hold_first(self, hold: coord.Hold, customer: int) -> str:
+        return ""
+
+    @there.leader_only("x")
+    async def leadership_first(self, leadership: coord.Leadership, customer: int) -> str:
+        return ""
+
     @here.once("x", key="k")
     def bill(self, customer: int) -> str:
         return ""
@@ -150,6 +190,11 @@ def decorated(billing: Billing, leadership: coord.Leadership, shard: coord.Shard
     assert_type(hold_by_keyword(7), str)
     assert_type(maybe_leading(7), str | None)
     assert_type(leading(7), str)
+    assert_type(leadership_first(customer=7), str | None)
+    leadership_first("7")  # type: ignore[arg-type]
+    assert_type(given_a_hold(here.lock("x").acquire(), 7), str | None)
+    assert_type(billing.hold_first(customer=7), str)
+    billing.hold_first("7")  # type: ignore[arg-type]
     assert_type(send("a"), int | None)
     send(7)  # type: ignore[call-overload]
     assert_type(send.run("a", key="2026"), coord.JobRun)
@@ -216,6 +261,8 @@ async def awaited(billing: Billing) -> coord.aio.AsyncJob[int]:
     await refund("7")  # type: ignore[arg-type]
     assert_type(await refund_fenced(7), str | None)
     assert_type(await lead(7), str | None)
+    assert_type(await billing.leadership_first(7), str | None)
+    await billing.leadership_first("7")  # type: ignore[arg-type]
     assert_type(await asyncio.create_task(notify(7)), str | None)
     await notify("7")  # type: ignore[call-overload]
     assert_type(await poll.run(due=NOW), coord.JobRun)

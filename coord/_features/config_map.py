@@ -32,6 +32,7 @@ from coord._features.calls.config_writes import (
 )
 from coord._features.hold import Hold, requirement
 from coord._features.lock import Lock, abandon
+from coord._features.signatures import Updated
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.gil import yield_gil
@@ -257,8 +258,8 @@ class ConfigMap(MutableMapping[str, Any]):
         self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
 
     def update(  # type: ignore[override]
-        self, key: str, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | timedelta | None = None
-    ) -> Any:
+        self, key: str, fn: Callable[[Any], Updated], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> Updated:
         """Atomically set `key` to `fn(value)` and return the new value. `fn` receives `default` if the key is absent.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
@@ -279,7 +280,7 @@ class ConfigMap(MutableMapping[str, Any]):
             raise
         return value
 
-    def _update(self, key: str, fn: Callable[[Any], Value], default: Any, queue: Lock, deadline: float) -> Any:
+    def _update(self, key: str, fn: Callable[[Any], Updated], default: Any, queue: Lock, deadline: float) -> Updated:
         """Retry the update until it succeeds. The caller must release `queue`."""
         loop = self._caller.running_loop()
         update_lock: Hold | None = None

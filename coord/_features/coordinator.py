@@ -32,7 +32,7 @@ from coord._features.recipes.party import Party
 from coord._features.recipes.shards.handle import Shards
 from coord._features.register import Decisions, Register
 from coord._features.session import Session
-from coord._features.signatures import Decorator
+from coord._features.signatures import Decorator, LeaderDecorator
 from coord._features.transactions.registry import Transactions
 from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
@@ -611,17 +611,17 @@ class Coordinator:
     @overload
     def leader_only(
         self, name: str, *, otherwise: Literal["raise"], lock_delay: float | timedelta | None = None
-    ) -> Decorator[NoReturn]: ...
+    ) -> LeaderDecorator[NoReturn]: ...
 
     @overload
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
-    ) -> Decorator[None]: ...
+    ) -> LeaderDecorator[None]: ...
 
     @guesses.usage('@here.leader_only("name")')
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
-    ) -> Decorator[None]:
+    ) -> LeaderDecorator[None]:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named

@@ -14,7 +14,6 @@ from typing import Any, Literal, TypeVar
 from coord._client.loop import Loop
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord._durations import in_seconds
-from coord._features import guesses
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.candidate import (
@@ -31,7 +30,7 @@ from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, Observation, encode, read
 from coord._features.lock import ELECTION, check_delay, gate_notice
-from coord._features.signatures import Decorator
+from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
 from coord._platform.logs import Log
@@ -60,7 +59,6 @@ _PRIORITY_MAX = 1000
 _FIRST_SECONDS = 5.0
 
 
-@guesses.no_decorator("@election.on_elected")
 class Election:
     """A thread-safe candidate for one election. Two candidates exclude each other, even within one process.
 
@@ -439,7 +437,7 @@ def check_stopping(stop_timeout: float | timedelta, on_stuck: object) -> float:
 
 def leader_only(
     caller: Caller, name: str, *, otherwise: str = "skip", lock_delay: float | timedelta | None = None
-) -> Decorator[Any]:
+) -> LeaderDecorator[Any]:
     """Implement `Coordinator.leader_only`."""
     if otherwise not in ("skip", "raise"):
         raise ConfigurationError(f'otherwise={otherwise!r} is invalid. Pass "skip" or "raise".')

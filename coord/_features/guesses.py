@@ -109,7 +109,10 @@ class _Missing:
 
 
 def no_decorator(example: str) -> Callable[[C], C]:
-    """Decorate a class whose instances are mistaken for decorators."""
+    """Decorate a class whose instances are mistaken for decorators.
+
+    Use this sparingly. Python consults the class about a call only if `callable` is true for its instances.
+    """
 
     def decorate(cls: Any) -> Any:
         cls.__call__ = _Missing(f"This {cls.__name__} is not a decorator, and cannot be called. Use `{example}`.")

@@ -31,6 +31,7 @@ from coord._consensus.paxos.operations import (
 )
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name, check_ttl
+from coord._features.signatures import Updated
 from coord._platform.callbacks import check_result, check_sync
 from coord.errors import (
     ConfigurationError,
@@ -106,8 +107,8 @@ class Register:
         return bool(self._call(SET, b"", expected, timeout, lambda answer: bool(self._number_in(answer))))
 
     def update(
-        self, fn: Callable[[Any], Value], *, default: Any = None, timeout: float | timedelta | None = None
-    ) -> Any:
+        self, fn: Callable[[Any], Updated], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> Updated:
         """Atomically set the register to `fn(value)`, and return the new value.
 
         `fn` receives `default` if the register is empty.
@@ -123,7 +124,8 @@ class Register:
             value = check_result(fn(found), "update")
             if (left := deadline - loop.clock()) > 0:
                 with suppress(Conflict):
-                    return self._call(SET, _encoded(value), version, left, partial(self._updated, value))
+                    self._call(SET, _encoded(value), version, left, partial(self._updated, value))
+                    return value
             if left <= pause:
                 raise Unavailable(
                     f"register {self.name!r} could not be updated in time; nothing was changed. Try again."

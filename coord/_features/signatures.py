@@ -1,8 +1,9 @@
-"""The static types of the decorators. They have no effect at run time.
+"""The static types of the decorators and of `update`. They have no effect at run time.
 
 A decorated function keeps its result type. It also keeps its parameters, unless the decorator may supply one of them,
-because the type system can remove only a leading parameter. Such a function accepts any arguments. So does a function
-with a keyword-only parameter (for pyright, a required one), because mypy cannot check whether it is a supplied one.
+because the type system can remove only a leading parameter without losing the names of the others. Such a function
+accepts any arguments. So does a function with a keyword-only parameter (for pyright, a required one), because mypy
+cannot check whether it is a supplied one. A job may get two parameters, so not even a leading one is removed.
 """
 
 # mypy wrongly finds that the last overload of each decorator never matches.
@@ -13,12 +14,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, overload
 
+from coord._consensus.machine.values import Value
 from coord._features.leadership import Leadership
 
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+S_contra = TypeVar("S_contra", contravariant=True)
+#: The result of a function that is passed to `update`.
+Updated = TypeVar("Updated", bound=Value)
 #: The result of a skipped call: None, or NoReturn if the decorator never skips a call.
 Skipped = TypeVar("Skipped", covariant=True)
 
@@ -52,6 +57,15 @@ if TYPE_CHECKING:
     class _HoldFirst(Protocol[P, T_co]):
         def __call__(self, hold: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
 
+    class _HoldAfterSelf(Protocol[S_contra, P, T_co]):
+        def __call__(this, self: S_contra, hold: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+
+    class _LeadershipFirst(Protocol[P, T_co]):
+        def __call__(self, leadership: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+
+    class _LeadershipAfterSelf(Protocol[S_contra, P, T_co]):
+        def __call__(this, self: S_contra, leadership: Any, *arguments: P.args, **keywords: P.kwargs) -> T_co: ...
+
     # Strings are too common to recognize `key` by its type, and mypy cannot infer a result from a union of protocols.
     class Key0(Protocol[T_co]):
         def __call__(self, key: Any, *rest: Any, **keywords: Any) -> T_co: ...
@@ -84,10 +98,12 @@ else:
 
 
 class Decorator(Protocol[Skipped]):
-    """The decorator that `locked` and `leader_only` return."""
+    """The decorator that `locked` returns."""
 
     @overload
     def __call__(self, fn: _HoldFirst[P, T], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(self, fn: _HoldAfterSelf[S, P, T], /) -> Callable[Concatenate[S, P], T | Skipped]: ...
     @overload
     def __call__(self, fn: Takes[Leadership, T], /) -> Callable[..., T | Skipped]: ...
     @overload
@@ -97,10 +113,48 @@ class Decorator(Protocol[Skipped]):
 
 
 class AsyncDecorator(Protocol[Skipped]):
-    """The decorator that the async `locked` and `leader_only` return."""
+    """The decorator that the async `locked` returns."""
 
     @overload
     def __call__(self, fn: _HoldFirst[P, Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, fn: _HoldAfterSelf[S, P, Awaitable[T]], /
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(self, fn: Takes[Leadership, Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, fn: Positional[P, Awaitable[T], extensions.Unpack[Types]], /
+    ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(self, fn: Callable[..., Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
+
+
+class LeaderDecorator(Protocol[Skipped]):
+    """The decorator that `leader_only` returns."""
+
+    @overload
+    def __call__(self, fn: _LeadershipFirst[P, T], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(self, fn: _LeadershipAfterSelf[S, P, T], /) -> Callable[Concatenate[S, P], T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Takes[Leadership, T], /) -> Callable[..., T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Positional[P, T, extensions.Unpack[Types]], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(self, fn: Callable[..., T], /) -> Callable[..., T | Skipped]: ...
+
+
+class AsyncLeaderDecorator(Protocol[Skipped]):
+    """The decorator that the async `leader_only` returns."""
+
+    @overload
+    def __call__(self, fn: _LeadershipFirst[P, Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, fn: _LeadershipAfterSelf[S, P, Awaitable[T]], /
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T | Skipped]]: ...
     @overload
     def __call__(self, fn: Takes[Leadership, Awaitable[T]], /) -> Callable[..., Coroutine[Any, Any, T | Skipped]]: ...
     @overload

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import Any, overload
 
 from coord._client.proposals import Maker
 from coord._client.watches import Event
@@ -20,6 +20,7 @@ from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.local_view import LocalView
+from coord._features.signatures import T
 from coord._features.watching import open_watch
 from coord._platform.event_loops import TaskWaiter
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
@@ -156,6 +157,21 @@ class ConfigMap:
     ) -> None:
         """Make `key` expire `ttl` seconds from now, without changing its value or revision."""
         await _write(self._bridge, commands.renew_key, writes.renew_arguments(key, ttl, revision), timeout)
+
+    @overload
+    async def update(
+        self,
+        key: str,
+        fn: Callable[[Any], Awaitable[T]],
+        *,
+        default: Any = None,
+        timeout: float | timedelta | None = None,
+    ) -> T: ...
+
+    @overload
+    async def update(
+        self, key: str, fn: Callable[[Any], T], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> T: ...
 
     async def update(
         self, key: str, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None

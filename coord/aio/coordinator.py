@@ -16,7 +16,7 @@ from coord._features import guesses
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
-from coord._features.signatures import AsyncDecorator
+from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
 from coord._features.work import Wrapper
 from coord._platform.callbacks import is_async, name_of
@@ -457,17 +457,17 @@ class Coordinator:
     @overload
     def leader_only(
         self, name: str, *, otherwise: Literal["raise"], lock_delay: float | timedelta | None = None
-    ) -> AsyncDecorator[NoReturn]: ...
+    ) -> AsyncLeaderDecorator[NoReturn]: ...
 
     @overload
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
-    ) -> AsyncDecorator[None]: ...
+    ) -> AsyncLeaderDecorator[None]: ...
 
     @guesses.usage('@here.leader_only("name")')
     def leader_only(
         self, name: str, *, otherwise: Literal["skip", "raise"] = "skip", lock_delay: float | timedelta | None = None
-    ) -> AsyncDecorator[None]:
+    ) -> AsyncLeaderDecorator[None]:
         """Decorate a coroutine function so that it runs only in the process that leads the election `name`.
 
         The function runs in the caller's task. If leadership ends, it is cancelled and the call raises LeadershipLost.

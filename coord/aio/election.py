@@ -22,7 +22,7 @@ from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, may_work
-from coord._features.signatures import AsyncDecorator
+from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
 from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
@@ -38,7 +38,6 @@ T = TypeVar("T")
 Hook = TypeVar("Hook", bound=Callable[..., object])
 
 
-@guesses.no_decorator("@election.on_elected")
 class Election:
     """Like `coord.Election`. A hook that is a coroutine function runs on the coordinator's event loop; a regular
     function runs on a thread. In both cases, the candidate keeps the lock until the hook has returned."""
@@ -292,7 +291,7 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncH
 
 def leader_only(
     bridge: Bridge, name: str, *, otherwise: Any, lock_delay: float | timedelta | None
-) -> AsyncDecorator[Any]:
+) -> AsyncLeaderDecorator[Any]:
     """Implement `Coordinator.leader_only`."""
     bridge.sync.leader_only(name, otherwise=otherwise, lock_delay=lock_delay)
     find = bridge.sync.leader_only(name, lock_delay=lock_delay)(lambda leadership: leadership)

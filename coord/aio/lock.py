@@ -26,7 +26,6 @@ from coord.aio.bridge import Bridge, HasBridge, bridge_of
 from coord.errors import AlreadyHeld
 
 
-@guesses.no_decorator('@here.locked("name")')
 @guesses.only_async_with
 class Lock:
     """The async version of `coord.Lock`. If the lock is lost, the `async with` block is cancelled and raises LockLost.

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, overload
 
 from coord._consensus.machine.values import Value
 from coord._features import register as registers
 from coord._features.register import RegisterEntry
+from coord._features.signatures import T
 from coord.aio.bridge import Bridge, HasBridge, bridge_of
 
 
@@ -52,6 +53,16 @@ class Register:
     async def delete(self, *, version: int | None = None, timeout: float | timedelta | None = None) -> bool:
         """Delete the register's value, and return whether a value existed."""
         return await self._bridge.request(partial(self.sync.delete, version=version), timeout)
+
+    @overload
+    async def update(
+        self, fn: Callable[[Any], Awaitable[T]], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> T: ...
+
+    @overload
+    async def update(
+        self, fn: Callable[[Any], T], *, default: Any = None, timeout: float | timedelta | None = None
+    ) -> T: ...
 
     async def update(
         self, fn: Callable[[Any], Any], *, default: Any = None, timeout: float | timedelta | None = None

@@ -9,13 +9,11 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from coord._features import guesses
 from coord._features.recipes.shards import handle
 from coord.aio.bridge import Bridge
 from coord.aio.election import Hook, elected_hook
 
 
-@guesses.no_decorator("@shards.on_assigned")
 class Shards:
     """The async version of `coord.Shards`. Each item that this process owns runs as a task on the event loop."""
 

@@ -37,9 +37,7 @@ def here(request):
         ("here.get", AttributeError, "here.config.get"),
         ("here.set", AttributeError, "here.config.put"),
         ("here.close", AttributeError, "here.stop()"),
-        ("here.lock('x')(print)", TypeError, "@here.locked("),
-        ("here.election('x')(print)", TypeError, "on_elected"),
-        ("here.shards('x', count=1)(print)", TypeError, "on_assigned"),
+        ("getattr(here, 'sync', here).lock('x')(print)", TypeError, "@here.locked("),
         ("here.schedule(print)", TypeError, '@here.schedule("name", '),
         ("here.schedule('0 2 * * *')", TypeError, '@here.schedule("name", '),
         ("here.schedule('x', every=60)", TypeError, '@here.schedule("name", '),
@@ -72,6 +70,11 @@ def test_a_django_template_reads_the_attributes_of_a_handle():
         print(Engine().from_string("{{ lock.name }}").render(Context({"lock": coord.Node().lock("x")}, use_l10n=False)))
     """
     assert subprocess.check_output([sys.executable, "-c", textwrap.dedent(code)], text=True, timeout=MAX_WAIT) == "x\n"
+
+
+def test_hints_make_only_the_synchronous_lock_callable(here):
+    handles = here, here.lock("x"), here.election("x"), here.shards("x", count=1)
+    assert {type(handle) for handle in handles if callable(handle)} <= {coord.Lock}
 
 
 def test_hints_do_not_create_attributes(here):

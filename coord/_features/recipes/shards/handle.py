@@ -12,7 +12,6 @@ from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
-from coord._features import guesses
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import check_name, check_number
 from coord._features.election import check_stopping
@@ -33,7 +32,6 @@ Function = TypeVar("Function", bound=Callable[[Shard], object])
 _HANDLES: CallerVar[dict[str, Shards]] = CallerVar(dict, per_run=False)
 
 
-@guesses.no_decorator("@shards.on_assigned")
 class Shards:
     """A thread-safe handle that distributes items evenly among the live workers. Each item has at most one owner.
 

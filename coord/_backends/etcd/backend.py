@@ -14,7 +14,7 @@ from coord._backends.etcd.engine import EtcdEngine
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
 from coord._backends.etcd.report import etcd_report
-from coord._backends.etcd.view import UNSUPPORTED, EtcdReader, EtcdView
+from coord._backends.etcd.view import EtcdReader, EtcdView
 from coord._backends.etcd.workers import Wakeups
 from coord._client.loop import Loop
 from coord._client.view import GroupView
@@ -56,7 +56,7 @@ class EtcdBackend(ClientBackend):
         self._address = parse(address)
         self._gateway = self._make_gateway()
         self._layout = Layout(self._caller.group)
-        self._caller.unsupported = UNSUPPORTED
+        self._caller.unsupported = EtcdView.unsupported
         self._caller.writes_serially = True
 
     def status(self) -> Status:

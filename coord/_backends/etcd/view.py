@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import groupby
-from typing import Any, NoReturn
+from typing import Any
 from urllib.parse import unquote
 from weakref import WeakKeyDictionary
 
@@ -20,6 +20,7 @@ from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.gateway import Gateway, Json
 from coord._backends.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord._backends.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
+from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
 from coord._client.remote.subscriptions import KeyMirror, WatchSink
 from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, timeout_error
@@ -28,44 +29,21 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
 from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
 from coord._consensus.wire.owner_names import shown
-from coord._features.calls.caller import Caller, Feature
+from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
 from coord._member.report import LockView
 from coord._platform.threads import copy_error
-from coord.errors import CoordError, IdentityError, Unavailable, Unsupported
+from coord.errors import CoordError, IdentityError, Unavailable
 
 #: Maximum seconds between polls while waiting for etcd to reach a revision.
 _POLL_SECONDS = 0.1
 
 
-#: The features that etcd lacks, each with the message of its error.
-UNSUPPORTED: dict[Feature, str] = {
-    "cluster": "`cluster` is not supported on etcd. Nothing was done. Manage etcd's members with etcdctl.",
-    "registers": (
-        "Registers and decisions are not supported on etcd. Nothing was done. Use config.compare_and_set or "
-        "config.setdefault instead."
-    ),
-    "transactions": (
-        "Transactions with participants are not supported on etcd. Nothing was done. To change only the config map, "
-        "use config.transaction()."
-    ),
-}
-
-
-def _refusal(feature: Feature) -> Callable[..., NoReturn]:
-    def refuse(*arguments: Any, **keywords: Any) -> NoReturn:
-        raise Unsupported(UNSUPPORTED[feature])
-
-    return refuse
-
-
-class EtcdView:
+class EtcdView(RefusingView):
     """Implements `coord._client.view.GroupView`."""
 
-    history = transfer = change = _refusal("cluster")
-    stem = transaction = transactions = await_decision = _refusal("transactions")
-    operate = _refusal("registers")
+    unsupported = unsupported_on("etcd", "Manage etcd's members with etcdctl.")
 
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop

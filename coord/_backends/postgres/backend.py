@@ -12,7 +12,7 @@ from coord._backends.postgres.connection import Connection
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
-from coord._backends.postgres.view import UNSUPPORTED, PostgresView
+from coord._backends.postgres.view import PostgresView
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Status
@@ -48,7 +48,7 @@ class PostgresBackend(ClientBackend):
                 "options in the address."
             )
         self._address = parse(address)
-        self._caller.unsupported = UNSUPPORTED
+        self._caller.unsupported = PostgresView.unsupported
 
     def status(self) -> Status:
         """Return the status of this process's copy. It lists no leader and no members."""

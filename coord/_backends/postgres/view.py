@@ -3,38 +3,20 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, NoReturn
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from coord._backends.postgres.engine import PostgresEngine
+from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
 from coord._client.view import HoldName, LockFacts, timeout_error
 from coord._client.watches import Watch
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import changes_of
-from coord._features.calls.caller import Caller, Feature
+from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
 from coord._member import queries
-from coord.errors import Compacted, CoordError, IdentityError, Unsupported
-
-UNSUPPORTED: dict[Feature, str] = {
-    "cluster": "`cluster` is not supported on PostgreSQL, because the group has no members. Nothing was done.",
-    "registers": (
-        "Registers and decisions are not supported on PostgreSQL. Nothing was done. Use config.compare_and_set or "
-        "config.setdefault instead."
-    ),
-    "transactions": (
-        "Transactions with participants are not supported on PostgreSQL. Nothing was done. To change only the config "
-        "map, use config.transaction()."
-    ),
-}
-
-
-def _refusal(feature: Feature) -> Callable[..., NoReturn]:
-    def refuse(*arguments: Any, **keywords: Any) -> NoReturn:
-        raise Unsupported(UNSUPPORTED[feature])
-
-    return refuse
+from coord.errors import Compacted, CoordError, IdentityError
 
 
 class _Position(NamedTuple):
@@ -45,12 +27,10 @@ class _Position(NamedTuple):
     store: ConfigStore
 
 
-class PostgresView(LocalView):
+class PostgresView(RefusingView, LocalView):
     """Implements `GroupView`. An uncontended lock sends no notification, so reads of locks first catch up."""
 
-    history = transfer = change = _refusal("cluster")
-    stem = transaction = transactions = await_decision = _refusal("transactions")
-    operate = _refusal("registers")
+    unsupported = unsupported_on("PostgreSQL", "The group has no members.")
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)

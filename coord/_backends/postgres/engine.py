@@ -11,12 +11,13 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
 
 from coord._backends.postgres import link as links
 from coord._backends.postgres.body import Body
+from coord._backends.postgres.denials import DoubtfulDenials
 from coord._backends.postgres.follower import Follower
 from coord._backends.postgres.link import Link, Page, Row
+from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.silence import SilenceTimer
 from coord._backends.postgres.snapshots import Upload
 from coord._backends.postgres.state import LogState
@@ -49,9 +50,6 @@ _log = Log("coord.net")
 _RETRY_SECONDS = 0.25, 0.75
 #: A request is abandoned after this many seconds without progress, or after a third of `session_ttl` if that is more.
 _STALL_SECONDS = 3.0
-#: Seconds of a request's delay that count as cluster time, and by how much it may exceed the previous request's. Longer
-#: delays cannot be told from a step of the server's clock, so they slow the cluster time down.
-_DELAY_MAX, _DELAY_JITTER = 0.1, 0.01
 #: Without notifications, the polling interval grows from the first value to the second after each command.
 _POLL_SECONDS = 0.002, 0.55
 #: Each live session adds this many seconds to the random delay of a tick, so that few processes append the same tick.
@@ -116,12 +114,9 @@ class PostgresEngine(EngineBase):
         self._pending: _Pending | None = None
         self._listening = self._progress = self._compared = 0
         self._retry_at = self._progress_at = self._answered_at = self._active_at = self._housekeeping_due = now
-        #: The server's timestamp on this process's last row, and when that row was sent.
-        self._stamp: tuple[int, float] | None = None
-        #: The cluster time of that row and when it was applied, and the random fraction of the next tick's delay.
-        self._time, self._tick_delay = (0, now), 0.0
-        #: Callbacks of non-blocking acquires, with their denials, that wait until the holder is known to be dead.
-        self._doubtful: list[tuple[Callable[[Any], None], replies.Reply]] = []
+        self._clock, self._doubtful = RowClock(0, now), DoubtfulDenials()
+        #: The random fraction of the next tick's delay.
+        self._tick_delay = 0.0
 
     # -- queries, for any thread
 
@@ -170,8 +165,7 @@ class PostgresEngine(EngineBase):
         return not self.link.is_open
 
     def group_time(self) -> int:
-        time, applied_at = self._time
-        return max(self.machine.time, time + int((self.now - applied_at) * NANOSECONDS))
+        return max(self.machine.time, self._clock.time_at(self.now))
 
     # -- for the session and the loop
 
@@ -192,8 +186,9 @@ class PostgresEngine(EngineBase):
 
     def _end_parts(self, error: CoordError) -> None:
         self._abandon_request()
-        self._answers += [(read.done, error) for read in self._reads] + [(done, error) for done, _ in self._doubtful]
-        self._reads, self._doubtful = [], []
+        self._answers += [(read.done, error) for read in self._reads]
+        self._answers += [(done, error) for done in self._doubtful.take_all()]
+        self._reads = []
         self.own.stop(error)
         self.watches.end(error)
 
@@ -255,9 +250,8 @@ class PostgresEngine(EngineBase):
         """Return when to append a row so that a timer of the state machine runs."""
         if (due := self.machine.next_due()) is None:
             return math.inf
-        time, applied_at = self._time
         spread = min(_TICK_SPREAD_MAX, _TICK_SPREAD * len(self.machine.sessions))
-        return applied_at + max(0, due - time) / NANOSECONDS + self._tick_delay * spread
+        return self._clock.reaches(due) + self._tick_delay * spread
 
     def _poll_at(self) -> float:
         if self.link.listens:
@@ -311,23 +305,14 @@ class PostgresEngine(EngineBase):
         return request
 
     def _row(self, entries: list[bytes]) -> bytes:
-        expected, ttl = self._expected_times(), self.options.session_ttl
+        ttl = self.options.session_ttl
+        expected = self._clock.expected(self.now, ttl)
         payloads = self._hash_reports + [entry[ENTRY_OVERHEAD_BYTES:] for entry in entries]
         silent, self._silent, self._hash_reports = self._silent, [], []
         versions, clock = (self.state.common_protocol(), NEWEST), int(self._wall_clock() * NANOSECONDS)
         return Body(
             *versions, self.numbering.session, int(ttl * NANOSECONDS), clock, expected, silent, payloads
         ).encode()
-
-    def _expected_times(self) -> tuple[int, int, int] | None:
-        """Return `Body.expected` for a row that is sent now, from this process's last row if that is recent."""
-        if self._stamp is None or self.now - self._stamp[1] >= self.options.session_ttl:
-            return None
-        (wall, sent_at), (time, applied_at) = self._stamp, self._time
-        # The new row's delay is unknown. The previous round trip estimates it, unless that one was unusually slow.
-        elapsed = self.now - applied_at + min(applied_at - sent_at, _DELAY_MAX) + _DELAY_JITTER
-        latest = wall + int((self.now - sent_at + _DELAY_MAX) * NANOSECONDS)
-        return wall, latest, time + int(elapsed * NANOSECONDS)
 
     # -- the connection
 
@@ -399,12 +384,13 @@ class PostgresEngine(EngineBase):
                 self._resend()
         if self._upload is not None and self._upload.is_done:
             self._upload = None
-        self._check_doubtful()
+        for done in self._doubtful.take_resolved(self.state):
+            self._answers.append((done, OutcomeUnknown("the denial is outdated")))  # the request is sent again
         self._check_hashes()
 
     def _synced(self) -> None:
         if self._has_warned:
-            _log.info("%s: PostgreSQL is available", shown(self.identity.name))
+            _log.warning("%s: PostgreSQL is available", shown(self.identity.name))
         self._was_synced, self._has_warned = True, False
         self._resend()
 
@@ -435,7 +421,7 @@ class PostgresEngine(EngineBase):
                 self._upload = Upload(state, self._background)
         if is_own and pending is not None:
             self._publish(notify=True)
-            self._stamp, self._time = (row.id.wall, pending.sent_at), (self.machine.time, self.now)
+            self._clock = RowClock(self.machine.time, self.now, (row.id.wall, pending.sent_at))
             self._tick_delay = self._rng.uniform(0.1, 1)
             if pending.renewal is not None and pending.renewal[0] == renewed:
                 self.own.answered(*pending.renewal, True)
@@ -444,7 +430,7 @@ class PostgresEngine(EngineBase):
         machine, before = self.machine, self.machine.store.revision
         state.machine.store.compared = not len(self.watches)
         machine.become(state.machine)
-        state.machine, self._follower.state, self._stamp, self._time = machine, state, None, (machine.time, self.now)
+        state.machine, self._follower.state, self._clock = machine, state, RowClock(machine.time, self.now)
         self.identity = self.identity._replace(group_number=state.group_number)
         self.watches.jumped(before, machine.applied_index)
         for proposal in self.numbering.unanswered():
@@ -459,9 +445,7 @@ class PostgresEngine(EngineBase):
             self.own.opened(reply)
         elif reply[0] != replies.SESSION_ENDED and (proposal := self.numbering.end(sequence)) is not None:
             self.counters.write_answered()
-            is_denial = reply[0] == replies.DENIED and proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR)
-            if is_denial and self._is_doubtful(reply):
-                self._doubtful.append((proposal.done, reply))
+            if self._doubtful.hold(self.state, proposal, reply):
                 self.requests.doubtful_until = self.now + self.state.longest_ttl / NANOSECONDS + _STALL_SECONDS
             else:
                 self._answers.append((proposal.done, reply))
@@ -478,20 +462,6 @@ class PostgresEngine(EngineBase):
             self.watches.publish(changes)
         self.own.applied()
         self.requests.publish(events)
-
-    def _is_doubtful(self, denial: replies.Reply) -> bool:
-        """Return whether a lock was denied because of a lease that has ended according to the wall clocks.
-
-        A script that accepted such a denial would exit before it had timed the lease, and so would the next script.
-        """
-        if replies.gate_wait(denial):
-            return self.state.is_gate_overdue
-        return self.state.is_overdue(self.machine.session_of(denial[1]))
-
-    def _check_doubtful(self) -> None:
-        for entry in [entry for entry in self._doubtful if not self._is_doubtful(entry[1])]:
-            self._doubtful.remove(entry)
-            self._answers.append((entry[0], OutcomeUnknown("the denial is outdated")))  # the request is sent again
 
     def _check_hashes(self) -> None:
         """Stop this process if its state differs from that of most processes."""

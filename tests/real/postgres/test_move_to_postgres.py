@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import logging
 import secrets
 import tempfile
 import threading
@@ -103,8 +102,7 @@ def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, cap
     assert (done.returncode, done.stderr) == (0, "")
     old.node, runs = old.start(), []
     old.node.schedule("sweep", 1, immediately=True)(lambda: runs.append(1))
-    warnings = lambda: [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]  # noqa: E731
-    until(lambda: any(old.url in message for message in warnings()), "a warning with the new address")
+    until(lambda: old.url in caplog.text, "a warning with the new address")
     with pytest.raises(coord.Moved, match="COORD_ENDPOINTS") as refused:
         old.node.lock("l").acquire()
     assert (runs, refused.value.to) == ([], old.url)
@@ -121,6 +119,7 @@ def test_a_worker_with_the_address_waits_until_the_old_holder_is_done(old, caplo
             assert not early.done()
         assert old.move().returncode == 0
         assert early.result(MAX_WAIT).config["k"] == old.value
+    until(lambda: "PostgreSQL is available" in caplog.text, "the end of the problem to be logged at the same level")
 
 
 def test_a_group_that_a_worker_has_created_is_refused_with_a_remedy_that_works(old, postgres):

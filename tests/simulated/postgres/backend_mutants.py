@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.follower import Follower
+from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.state import LogState
 from postgres.memory_database import Database
 from simulation.rewrite import Edit
@@ -63,7 +64,7 @@ MUTANTS = {
     "the server's clock is not verified": Mutant(
         "server_clock_steps_forward",
         "two holders",
-        Edit(PostgresEngine, "_expected_times", "return wall, latest,", "return 0, 1 << 62, (1 << 62) +"),
+        Edit(RowClock, "expected", "return wall, latest,", "return 0, 1 << 62, (1 << 62) +"),
     ),
     "the cluster time may outrun the writer's clock": Mutant(
         "server_clock_steps_after_a_slow_request",

@@ -1,0 +1,47 @@
+"""Holds back the denial of a non-blocking acquire while the holder's lease has ended according to the wall clocks.
+
+A script that accepted such a denial would exit before it had timed the lease, and so would the next script.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coord._backends.postgres.state import LogState
+from coord._client.proposals import Proposal
+from coord._consensus.machine import commands, replies
+
+Done = Callable[[Any], None]
+
+
+class DoubtfulDenials:
+    def __init__(self) -> None:
+        self._held: list[tuple[Done, replies.Reply]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
+    def hold(self, state: LogState, proposal: Proposal, reply: replies.Reply) -> bool:
+        """Keep the proposal's callback and return True if `reply` is a doubtful denial."""
+        is_denial = reply[0] == replies.DENIED and proposal.kind in (commands.ACQUIRE, commands.ACQUIRE_FOR)
+        if is_doubtful := is_denial and _is_doubtful(state, reply):
+            self._held.append((proposal.done, reply))
+        return is_doubtful
+
+    def take_resolved(self, state: LogState) -> list[Done]:
+        """Remove and return the callbacks whose holder has since renewed its lease or expired."""
+        resolved = [entry for entry in self._held if not _is_doubtful(state, entry[1])]
+        for entry in resolved:
+            self._held.remove(entry)
+        return [done for done, _ in resolved]
+
+    def take_all(self) -> list[Done]:
+        held, self._held = self._held, []
+        return [done for done, _ in held]
+
+
+def _is_doubtful(state: LogState, denial: replies.Reply) -> bool:
+    if replies.gate_wait(denial):
+        return state.is_gate_overdue
+    return state.is_overdue(state.machine.session_of(denial[1]))

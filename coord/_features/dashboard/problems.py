@@ -6,12 +6,15 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from coord._consensus.wire.shard_layout import PLANNER
 from coord._features.dashboard.job_rows import last_error, state_of
 from coord._features.jobs.listing import LATE_SECONDS, JobStatus
 from coord._features.jobs.records import PAUSED, RUNNING
 
 #: Waiting for a lock becomes a problem after this many seconds.
 LONG_WAIT_SECONDS = 60.0
+#: A shard set's planner gets this many seconds to assign the items. It first waits up to 30 s for more workers.
+PLANNING_SECONDS = 45.0
 _LISTED_MAX = 50
 #: Worst first.
 _KINDS = "unreachable", "quorum", "stale", "delayed", "failing", "unserved", "overdue", "lock wait", PAUSED
@@ -63,7 +66,7 @@ def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
     if (delay := report.get("grants_delayed_s", 0.0)) > 0.001:
         yield Problem("delayed", report["group"], grant_delay_text(delay))
     for shards in report.get("shards", ()):
-        if shards["unowned"]:
+        if shards["unowned"] and not _is_being_planned(shards, report):
             yield Problem("unserved", shards["name"], f"{shards['unowned']} of {shards['items']} shards have no owner.")
     # The report lists neither elections nor shards as locks. Their waiters are standbys.
     for lock in report.get("locks", ()):
@@ -73,6 +76,17 @@ def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
             others = f" The queue has {lock['queue_count']} waiters." if lock["queue_count"] > 1 else ""
             text = f"{waiter['owner']} has waited {_duration(waiter['waited'])} for {holders}.{others}"
             yield Problem("lock wait", lock["name"], text)
+
+
+def _is_being_planned(shards: Mapping[str, Any], report: Mapping[str, Any]) -> bool:
+    """Return whether the shard set has workers, and its planner is about to be elected or was elected recently."""
+    if not shards["owner_count"]:
+        return False
+    elections = report["elections"]
+    planner = next((one for one in elections if one["name"] == PLANNER + shards["name"]), None)
+    if planner is None:
+        return bool(len(elections) == report.get("election_count"))  # a shortened list may omit the planner
+    return all(hold["held"] < PLANNING_SECONDS for hold in planner["holders"])
 
 
 def _of_job(name: str, job: JobStatus) -> Problem | None:

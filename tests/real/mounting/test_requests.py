@@ -14,13 +14,14 @@ import coord
 import coord.testing
 from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard import job_reader
+from coord._features.dashboard import actions, job_reader, problems
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.recipes.shards import planner
 from coord.contrib import dashboard
 from coord.metrics import http
-from mounting.viewer import YEARLY, Viewer, declare_failing_once
+from mounting.viewer import YEARLY, Viewer, declare_failing_once, patient_actions  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -133,7 +134,9 @@ def test_a_long_run_is_started_and_cancelled(here):
     here.schedule("slow", YEARLY)(lambda: may_end.wait(MAX_WAIT))
     try:
         viewer.await_state("slow", "scheduled")
-        assert "still running" in viewer.run("slow")["message"]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(actions, "_SECONDS", 4.0)
+            assert "still running" in viewer.run("slow")["message"]
         assert viewer.await_state("slow", "running")["running_on"] == "web"
         assert viewer.act("cancel", "slow").status_code == 200
         assert viewer.await_state("slow", "failing")["error"] == "cancelled by ada"
@@ -175,6 +178,21 @@ def test_problems_are_ordered_and_bounded(here, viewer):
         here.config[record_path(f"broken/{number}", "1")] = {"state": "failed", "began": now}
     report = until(lambda: (found := viewer.get("report.json"))["problem_count"] == 63 and found)
     assert [problem["kind"] for problem in report["problems"]] == ["failing"] * 50
+
+
+def test_a_new_shard_set_is_a_problem_only_if_it_stays_without_owners(here, monkeypatch):
+    monkeypatch.setattr(planner, "_STABLE_SECONDS", 3600.0)
+    monkeypatch.setattr(planner, "_STABLE_SECONDS_MAX", 3600.0)
+    monkeypatch.setattr(problems, "PLANNING_SECONDS", 3600.0)
+    viewer = Viewer.of(here)
+    here.shards("mail", count=4).on_assigned(lambda shard: shard.stopping.wait())
+    report = until(lambda: (found := viewer.get("report.json")).get("shards") and found.get("elections") and found)
+    assert report["shards"][0]["unowned"] == 4
+    for changes, is_problem in ({}, 0), ({"elections": [], "election_count": 0}, 0), ({"elections": []}, 1):
+        kinds = [problem["kind"] for problem in problems.find_problems(report | changes, {})["problems"]]
+        assert kinds.count("unserved") == is_problem, changes
+    monkeypatch.setattr(problems, "PLANNING_SECONDS", 0.0)
+    viewer.await_problems(("unserved", "mail"))
 
 
 def test_a_schedule_that_was_never_served_is_a_problem(tmp_path, monkeypatch):

@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import httpx
+import pytest
 
+from coord._features.dashboard import actions
 from coord.contrib import dashboard
 from support.waiting import MAX_WAIT, until
 
 YEARLY = "0 0 1 1 *"
+
+
+@pytest.fixture(autouse=True)
+def patient_actions(monkeypatch):
+    """Keep actions from timing out on a busy machine. A module that imports this fixture uses it in every test."""
+    monkeypatch.setattr(actions, "_SECONDS", MAX_WAIT)
 
 
 class Viewer:

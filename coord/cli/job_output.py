@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 
 from coord._consensus.wire.job_pause import Pause
-from coord._consensus.wire.schedule_summary import ScheduleSummary
-from coord._consensus.wire.timetable import Timetable
-from coord._features.dashboard.job_rows import retry_time
+from coord._features.dashboard.job_rows import is_given_up, next_due, retry_time
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
 from coord.cli.output import RED, YELLOW, table, zoned_time
-from coord.errors import ConfigurationError
 
 #: `coord job show` prints this many of the latest attempts, and this many of the latest unsuccessful ones.
 _ATTEMPTS_SHOWN = 5
@@ -38,7 +34,7 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
     retries = {name: f"in {math.ceil(at - now)} s" for name, job in jobs.items() if (at := retry_time(job, now))}
     for name, job in jobs.items():
         last = next(([_result(one), zoned_time(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
-        schedule = ["-", "-"] if job.schedule is None else [_next_due(job.schedule, job.state), str(len(job.workers))]
+        schedule = ["-", "-"] if job.schedule is None else [_next_due(job), str(len(job.workers))]
         rows.append([name, job.state, *last, *schedule, *([retries.get(name, "-")] if retries else [])])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS", *(["RETRY"] if retries else [])
     return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
@@ -56,10 +52,13 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     if (schedule := job.schedule) is not None:
         when = f"{schedule.when} ({schedule.tz})" if isinstance(schedule.when, str) else f"every {schedule.when} s"
         yield f"schedule:  {when}"
-        yield f"next:      {_next_due(schedule, job.state)}"
+        yield f"next:      {_next_due(job)}"
         yield f"workers:   {', '.join(job.workers) or 'none'}"
-    if job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
-        yield f"retry:     not before {zoned_time(retry_at)}, if the period and its attempts have not run out"
+    if is_given_up(job):
+        yield "retry:     no attempt is left"
+    elif job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
+        end = "the period ends" if job.schedule is None else "the next due time comes"
+        yield f"retry:     not before {zoned_time(retry_at)}, unless {end} first"
     failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
     for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
         yield ""
@@ -77,14 +76,9 @@ def pause_end(pause: Pause) -> str:
     return "it is resumed" if pause.ends is None else zoned_time(pause.ends)
 
 
-def _next_due(schedule: ScheduleSummary, state: str) -> str:
-    if state == PAUSED:
-        return "after the pause"
-    # The stored due time advances only when a run succeeds.
-    if state in (RUNNING, "failing"):
-        with suppress(ConfigurationError):  # this machine may lack the time zone
-            return zoned_time(Timetable(schedule.when, schedule.tz).after(timestamp()) or schedule.next)
-    return zoned_time(schedule.next)
+def _next_due(job: JobStatus) -> str:
+    due = next_due(job, timestamp())
+    return "after the pause" if due is None else zoned_time(due)
 
 
 def _result(attempt: Attempt) -> str:

@@ -94,7 +94,8 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
             csrf.exempt(view)
 
     blueprint.url_value_preprocessor(exempt_from_csrf)
-    blueprint.add_url_rule("/", "dashboard", view)
+    # The page's relative URLs need the trailing slash, even if the application has made it optional.
+    blueprint.add_url_rule("/", "dashboard", view, strict_slashes=True)
     pages = "action, 'report.json', 'jobs.json', 'job.json', 'session.json'"
     blueprint.add_url_rule(f"/<any({pages}):page>", "page", view, methods=["GET", "POST"])
     return blueprint

@@ -27,16 +27,18 @@ def last_error(job: JobStatus) -> str:
 
 
 def retry_time(job: JobStatus, now: float) -> float | None:
-    """Return the Unix time at which the retry delay of a failing schedule ends, or None if it is not waiting for that.
-
-    Records do not store the `attempts` option, so the period may have no attempt left.
-    """
+    """Return the Unix time at which a failing schedule's retry delay ends, or None if it is not waiting for that."""
     if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
         return None
     last = job.attempts[0]
     if last.retry_at is None or (last.triggered_by and not job.schedule.overdue):  # a backfill or a repeat
         return None
-    return last.retry_at if now < last.retry_at < (_next_due(job, now) or 0.0) else None
+    return last.retry_at if now < last.retry_at < (next_due(job, now) or 0.0) else None
+
+
+def is_given_up(job: JobStatus) -> bool:
+    """Return whether the job's latest attempt was unsuccessful, and the last that its `attempts` option allows."""
+    return job.state == "failing" and any(attempt.is_last for attempt in job.attempts[:1])
 
 
 def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
@@ -48,8 +50,9 @@ def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
         "name": name,
         "state": state_of(job),
         "schedule": when,
-        "next": _next_due(job, now),
+        "next": next_due(job, now),
         "retry_at": retry_time(job, now),
+        "given_up": is_given_up(job),
         "overdue": schedule.overdue if schedule else 0.0,
         "pause": pause and {"by": pause.by, "reason": pause.reason, "since": pause.since, "until": pause.ends},
         "workers": len(job.workers),
@@ -77,7 +80,8 @@ def _run(attempt: Attempt, now: float) -> dict[str, Any]:
     return {"state": attempt.state, "started": round(attempt.began, 3), "seconds": seconds}
 
 
-def _next_due(job: JobStatus, now: float) -> float | None:
+def next_due(job: JobStatus, now: float) -> float | None:
+    """Return the next due time, or the missed one if the job is overdue. Return None if it is paused or unscheduled."""
     if job.schedule is None or job.state == PAUSED:
         return None
     # The stored due time advances only when a run succeeds.

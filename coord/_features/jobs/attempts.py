@@ -31,8 +31,10 @@ class Attempt(NamedTuple):
     traceback: str
     #: Who asked for the attempt, or "".
     triggered_by: str
-    #: The end of the retry delay, if this is the latest attempt of its period and has failed.
+    #: The end of the retry delay, if this is the latest attempt of its period, has failed, and may be retried.
     retry_at: float | None = None
+    #: Whether this is the latest attempt of its period, and `attempts` allows no more. 0.3.0 does not record it.
+    is_last: bool = False
 
 
 def attempts_in(path: str, record: object) -> list[Attempt]:
@@ -62,9 +64,10 @@ def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
         if (run := summarize(path, fields)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
             traceback = shortened(str(fields.get("traceback", "")), TRACEBACK_LENGTH_MAX)
-            delay = number_in(fields.get("retry")) if state == FAILED else None
+            is_last = fields.get("is_last") is True
+            delay = number_in(fields.get("retry")) if state == FAILED and not is_last else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay
-            details = run.error, traceback, text_in(fields.get("triggered_by")), retry_at
+            details = run.error, traceback, text_in(fields.get("triggered_by")), retry_at, is_last
             yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details)
 
 

@@ -242,6 +242,8 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
     record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
     record |= _history(own, current)
     record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
+    if period.attempts is not None and _tries(record) >= period.attempts:
+        record["is_last"] = True  # only for display: a later deployment may allow more attempts
     if period.is_scheduled:
         record["last_due"] = successes.latest_in((before[:2] for before in (own, current) if before), now)
     if previous:

@@ -10,6 +10,7 @@ from socketserver import ThreadingMixIn
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 import pytest
+import uvicorn
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 
@@ -158,6 +159,21 @@ def serving(app, port=None):
         finally:
             server.shutdown()
             thread.join()
+
+
+@contextmanager
+def serving_asgi(app):
+    """Serve an ASGI application on loopback, and yield its origin."""
+    port = free_port()
+    server = uvicorn.Server(uvicorn.Config(app, port=port, ws="none", loop="asyncio", log_config=None))
+    thread = threading.Thread(target=server.run)
+    thread.start()
+    try:
+        until(lambda: server.started, "uvicorn listens")
+        yield f"http://127.0.0.1:{port}"
+    finally:
+        server.should_exit = True
+        thread.join()
 
 
 def run_job(worker, name, key, *, ago, took, error=None):

@@ -17,13 +17,17 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
+from fastapi import FastAPI
+from flask import Flask
 from selenium.webdriver.common.keys import Keys
 
 import coord
+import coord.contrib.flask
 from coord._consensus.wire.timetable import Timetable
-from coord._features.dashboard import actions
+from coord._features.dashboard.job_cache import JobCache
 from coord.contrib import dashboard
-from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, store_schedule  # noqa: F401
+from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
+from mounting.viewer import patient_actions  # noqa: F401
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -72,12 +76,6 @@ def mounted(browser, here):
         yield SimpleNamespace(page=page, site=site, url=f"{origin}{PREFIX}/")
 
 
-@pytest.fixture(autouse=True)
-def patient_actions(monkeypatch):
-    """Keep actions from timing out on a busy machine."""
-    monkeypatch.setattr(actions, "_SECONDS", MAX_WAIT)
-
-
 @pytest.fixture
 def here():
     with coord.Node("web-1", group="shop", options=STEADY, registry=None) as node:
@@ -114,7 +112,7 @@ def test_all_actions(app, here):
     page.until(lambda: page.jobs() == {HOSTILE: "scheduled"})
     page.click(".toggle", HOSTILE)
     page.find("[name=reason]").send_keys(HOSTILE)
-    page.find("[name=duration]").send_keys("1 hour")
+    page.run("document.querySelector('[name=duration]').value = 3600")  # a delay between typed keys would restart it
     assert HOSTILE in click(page, "pause")
     page.until(lambda: page.fact("Reason") == HOSTILE)
     assert "ada" in page.fact("Paused")
@@ -151,12 +149,45 @@ def test_all_actions(app, here):
     assert page.text(".result.bad") == f"{HOSTILE}."
 
 
-def test_a_failing_schedule_shows_its_retry(app, here):
+@pytest.mark.parametrize("framework", ["Flask", "FastAPI"])
+def test_a_mount_in_a_framework(framework, browser, here):
+    if framework == "Flask":
+        app, serve = Flask("shop"), serving
+        app.url_map.strict_slashes = False
+        app.register_blueprint(coord.contrib.flask.dashboard(here, authorize=lambda request: "ada"), url_prefix=PREFIX)
+    else:
+        app, serve = FastAPI(), serving_asgi
+        app.mount(PREFIX, dashboard.asgi(here, authorize=lambda scope: "ada"))
+    run_job(here, "payroll", "2026-12", ago=60, took=1, error=OSError("disk full"))
+    with serve(app) as origin:
+        for slash, action, state in ("", "pause", "paused"), ("/", "resume", "failing"):
+            page = Page(browser, f"{origin}{PREFIX}{slash}#jobs/payroll")
+            assert browser.current_url == f"{origin}{PREFIX}/#jobs/payroll"
+            page.until(lambda page=page: "OSError: disk full" in page.text("pre"), "the link opens the job")
+            assert "period 2026-12" in page.text(".attempt")
+            assert action in click(page, action)
+            page.until(lambda page=page, state=state: page.jobs() == {"payroll": state})
+
+
+def test_a_link_opens_its_job_once_the_jobs_are_known(app, here, browser):
+    run_job(here, "payroll", "1", ago=60, took=1, error=OSError("disk full"))
+    app.page.until(app.page.jobs)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(JobCache, "get", lambda *_: (None, "The jobs are still being read."))
+        page = Page(browser, f"{app.url}#jobs/payroll")
+        page.until(lambda: "still being read" in page.text("#connection"))
+    page.until(lambda: "OSError: disk full" in page.text("pre"))
+
+
+def test_a_failing_schedule_shows_its_retry_only_if_an_attempt_is_left(app, here):
     page = app.page
-    here.schedule("sync", "0 0 1 1 *", immediately=True, retry=600)(lambda: 1 / 0)
+    here.schedule("sync", "0 0 1 1 *", immediately=True, retry=600, attempts=2)(lambda: 1 / 0)
     page.until(lambda: re.fullmatch(r"retry in \d+ min", "".join(page.texts(".job .next"))))
     page.click(".job .toggle")
     page.until(lambda: re.match(r"in \d+ min", page.fact("Retry")))
+    click(page, "run")
+    page.until(lambda: page.fact("Retry") == "no attempt is left")
+    assert re.fullmatch(r"in \d+ \w+", page.text(".job .next"))
 
 
 def test_intervals_have_units_and_only_a_search_shows_internal_keys(app, here):

@@ -211,7 +211,7 @@ def check_long_and_hostile_names(page, worker):
     page.until(lambda: name in page.texts("#problems a") and name in page.jobs())
     page.click("#problems a", name)
     assert page.focused().text == name
-    page.until(lambda: f"period {HOSTILE}" in page.text(".attempt"))
+    page.until(lambda: f"due time {HOSTILE}" in page.text(".attempt"))
     for width in (375, 840, 1280):
         page.resize(width)
         assert page.overflow() == 0, width

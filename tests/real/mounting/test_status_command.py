@@ -22,6 +22,11 @@ from support.waiting import MAX_WAIT, until
 from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 
+def lines_from(start, *flags):
+    """Return a status that begins with `start`. On a busy machine, "unreachable" or "stale" may come first."""
+    return until(lambda: (text := output("status", *flags)).startswith(start) and text.splitlines(), start)
+
+
 @pytest.mark.parametrize("backend", ["members", "etcd", "postgresql"])
 def test_the_problems_come_first(request, directory, backend):
     if backend == "members":
@@ -38,7 +43,7 @@ def test_the_problems_come_first(request, directory, backend):
         report = Viewer.of(here).await_problems(("failing", "bills"))
         assert report["backend"] == backend
         until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the same list")
-        first, empty, group, *_ = output("status", *flags).splitlines()
+        first, empty, group, *_ = lines_from("failing: ", *flags)
     assert (first, empty) == ("failing: bills: The last attempt failed: OSError('the disk is full')", "")
     assert group.startswith("group ")
 
@@ -58,6 +63,14 @@ def test_the_job_list_shows_a_pending_retry(directory):
     assert re.search(r" in \d+ s$", row.rstrip())
 
 
+def test_no_retry_is_announced_after_the_last_attempt(directory):
+    with coord.open(data_dir=directory, options=STEADY) as here:
+        here.schedule("sync", "0 0 1 1 *", immediately=True, retry=600, attempts=1)(lambda: 1 / 0)
+        assert Viewer.of(here).await_state("sync", "failing")["retry_at"] is None
+        assert "RETRY" not in output("job", "ls", "-d", str(directory))
+        assert "retry:     no attempt is left" in output("job", "show", "sync", "-d", str(directory))
+
+
 def test_a_grant_delay_precedes_the_jobs_that_it_makes_late(directory, monkeypatch):
     with coord.open(data_dir=directory, options=STEADY, mode="thread") as here:
         now = time.time()
@@ -65,5 +78,5 @@ def test_a_grant_delay_precedes_the_jobs_that_it_makes_late(directory, monkeypat
         here.config["coord/serving/worker"] = ["late/x"]
         monkeypatch.setattr(Gate, "remaining", lambda self, now: 41_500_000_000)
         Viewer.of(here).await_problems(("delayed", "coord"), ("overdue", "late"))
-        first = output("status", "-d", str(directory)).splitlines()[0]
+        first = lines_from("delayed: ", "-d", str(directory))[0]
     assert first.startswith("delayed: coord: No lock is granted and no job starts for up to 42 s more.")

@@ -17,7 +17,7 @@ LONG_WAIT_SECONDS = 60.0
 PLANNING_SECONDS = 45.0
 _LISTED_MAX = 50
 #: Worst first.
-_KINDS = "unreachable", "quorum", "stale", "delayed", "failing", "unserved", "overdue", "lock wait", PAUSED
+_KINDS = "unreachable", "quorum", "moved", "stale", "delayed", "failing", "unserved", "overdue", "lock wait", PAUSED
 
 
 class Problem(NamedTuple):
@@ -62,6 +62,9 @@ def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
         yield Problem("quorum", report["group"], "The group has no quorum, so no job starts and no lock is granted.")
     elif outdated:
         yield Problem("stale", report["group"], f"This list may be incomplete. {outdated}")
+    if to := report.get("moved_to"):
+        text = f"The group is moving or has moved to {to}, so no job starts here. Give every process that address."
+        yield Problem("moved", report["group"], text)
     # A delay that has run out is reported as one nanosecond until a running process ends it.
     if (delay := report.get("grants_delayed_s", 0.0)) > 0.001:
         yield Problem("delayed", report["group"], grant_delay_text(delay))

@@ -87,7 +87,7 @@ def test_data_arrives_sessions_end_and_locks_are_granted_immediately(old):
     old.node.once("report", key="today")(lambda: None)()
     assert old.move().stdout == f"group {old.group!r} has moved to {old.url}\n"
     status = parsed("status", *old.there)
-    assert (status["sessions"], status["grants_delayed_s"]) == ([], 0)
+    assert (status["sessions"], status["grants_delayed_s"], status["problems"]) == ([], 0, [])
     old.check_moved()
     new = old.new()
     assert (new.config["large"], "ephemeral" in new.config) == (large, False)
@@ -106,6 +106,8 @@ def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, cap
     with pytest.raises(coord.Moved, match="COORD_ENDPOINTS") as refused:
         old.node.lock("l").acquire()
     assert (runs, refused.value.to) == ([], old.url)
+    (problem,) = [one for one in parsed("status", "-d", old.directory)["problems"] if one["kind"] == "moved"]
+    assert old.url in problem["text"]
     old.check_moved()
 
 

@@ -23,6 +23,7 @@ from coord._backends.member_config import ALONE, MemberConfig
 from coord._client.loop import Loop
 from coord._client.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, MemberSelector
 from coord._consensus.storage.directory import (
+    GITIGNORE,
     LOCK,
     DamagedIdentity,
     DataDirectory,
@@ -42,7 +43,7 @@ from coord._member.worker_versions import WorkerVersions
 from coord._platform import forks, shutdown
 from coord._platform.clock import clock
 from coord._platform.gil import ContentionDetector
-from coord._platform.interrupts import reraise_interrupt
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.spawn import Noticeable, SpawnError
 from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thread
@@ -95,6 +96,18 @@ class HostMember(MemberBackend):
         self._attach = attach
         self._publishes = publish or config.registry is not None or config.metrics is not None
         self._mirrors = not publish
+
+    def _open_directory(self) -> DataDirectory | None:
+        directory = super()._open_directory()
+        # An application often keeps the directory in its checkout, and a committed copy would clone this member.
+        if directory is not None and not os.path.lexists(os.path.join(directory.path, GITIGNORE)):
+            try:
+                with ignoring(OSError):  # a full disk must not prevent the start
+                    directory.write(GITIGNORE, b"*\n")
+            except BaseException:
+                directory.close()
+                raise
+        return directory
 
     def _transport(self) -> Transport:
         return ZeroMQTransport(self.config.bind, attach=self._attach, **self._transport_settings())

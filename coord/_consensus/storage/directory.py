@@ -37,8 +37,9 @@ _IDENTITY_BYTES_MAX = 64 << 10
 _BOOT_BYTES_MAX = 100
 #: A random number that Linux generates at each boot.
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
-#: New file systems contain this directory. A data directory that contains nothing else counts as empty.
-_IGNORED = ("lost+found",)
+GITIGNORE = ".gitignore"
+#: These entries do not make a directory non-empty. New file systems have the first, and `rm DIR/*` keeps the second.
+IGNORED = "lost+found", GITIGNORE
 
 
 class DamagedIdentity(ValueError):
@@ -310,7 +311,7 @@ def _not_usable(path: str, error: OSError) -> ConfigurationError:
 
 def _refuse_foreign(files: Files, path: str) -> None:
     try:
-        names = [name for name in files.names(path) if name not in _IGNORED]
+        names = [name for name in files.names(path) if name not in IGNORED]
     except OSError as error:
         reraise_interrupt(error)
         raise _not_usable(path, error) from error

@@ -16,6 +16,7 @@ from coord._consensus.storage import acceptor
 from coord._consensus.storage import directory as directories
 from coord._consensus.storage.directory import (
     IDENTITY,
+    IGNORED,
     LOCK,
     RESERVE,
     DataDirectory,
@@ -31,8 +32,6 @@ from coord.errors import ConfigurationError, CoordError, StorageError
 
 #: Marks a directory that is being created. No member starts there, because the identity is written last.
 MARKER = "unfinished"
-#: Entries that a new file system already contains.
-_IGNORED = ("lost+found",)
 _READ_BYTES = 1 << 20
 
 
@@ -101,7 +100,7 @@ class _UnfinishedDirectory(DataDirectory):
 
 
 def _refuse_occupied(files: Files, path: str) -> None:
-    names = [name for name in files.names(path) if name not in (*_IGNORED, LOCK, RESERVE)]
+    names = [name for name in files.names(path) if name not in (*IGNORED, LOCK, RESERVE)]
     if IDENTITY in names:
         raise ConfigurationError(
             f"data_dir {path!r} already contains a member's data. Nothing was changed. Use a new or empty directory, "
@@ -121,7 +120,7 @@ def _sweep(files: Files, path: str) -> None:
         files.close(files.create(f"{path}/{MARKER}", 0))
         files.sync_directory(path)
     for name in names:
-        if name not in (*_IGNORED, LOCK, MARKER):
+        if name not in (*IGNORED, LOCK, MARKER):
             files.unlink(f"{path}/{name}")
     files.sync_directory(path)
 
@@ -335,7 +334,7 @@ def _copy(files: Files, source: str, target: str) -> None:
     """Copy the snapshots, log and identity. Skip the lock, the boot ID file and unfinished files."""
     target = target.rstrip("/") or "/"
     directories.make(files, target)
-    occupied = [name for name in files.names(target) if name not in (*_IGNORED, LOCK)]
+    occupied = [name for name in files.names(target) if name not in (*IGNORED, LOCK)]
     if occupied:
         raise ConfigurationError(
             f"Cannot copy to {target!r} because it already contains {occupied[0]!r}. Nothing was changed."

@@ -31,6 +31,7 @@ from coord._backends.member_config import (
 )
 from coord._backends.metric_readers import MemberReader
 from coord._client.loop import Loop
+from coord._client.moved import closed_warning
 from coord._consensus.storage.base import Storage
 from coord._consensus.storage.directory import DataDirectory, boot_id, directory_lost, open_directory
 from coord._consensus.storage.disk import DiskStorage
@@ -141,6 +142,8 @@ class MemberBackend:
             loop.check()
             if member_of(loop).core.lone:
                 self._start_alone(loop, directory, timeout)
+            if to := member_of(loop).machine.move.destination:
+                _log.warning("%s: %s", self.name, closed_warning(to))
             member_of(loop).counters.insecure = self._exposed
             self._unexpose = self._expose(loop)
             if self._healthcheck is not None:

@@ -127,6 +127,8 @@ class Candidate:
         self._backing_off = False
         #: The group's latest rejection, and the error that stopped the member.
         self.refusal: CoordError | None = None
+        #: The last refusal that was logged since this candidate was last elected.
+        self._logged = ""
         self.error: CoordError | None = None
         #: The threads that are currently running hooks.
         self._working: list[int] = []
@@ -379,7 +381,7 @@ class Candidate:
         if withdrawn:
             self._abandon(term)
             return
-        replica = self._attached_loop.engine
+        replica, self._logged = self._attached_loop.engine, ""
         replica.own.watchers.append(self._watcher)
         arguments = self._attached_loop.name, self._start_verb, self.name, request.token
         _log.info("%s: %s %r, token %d", *arguments, election=self.name, token=request.token)
@@ -408,9 +410,11 @@ class Candidate:
                 self.error = loop.engine.failure
             self.condition.notify_all()
         if self.error is None:
-            _log.warning(
-                "%s: the campaign for election %r was refused and will be retried: %s", loop.name, self.name, error
-            )
+            if str(error) != self._logged:
+                self._logged = str(error)
+                _log.warning(
+                    "%s: the campaign for election %r was refused and will be retried: %s", loop.name, self.name, error
+                )
             self._back_off(_REFUSED_SECONDS)
         self._advance()
 

@@ -3,21 +3,31 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import ExitStack
 
 from coord._backends.control.client import ControlClient, Unreachable
-from coord.cli.control import client_of, data_dir_of
+from coord._client.moved import closed_warning
+from coord.cli.control import client_of, data_dir_of, endpoints_of
 from coord.cli.output import complain
 
 
 def reader_of(args: argparse.Namespace) -> ControlClient:
-    """Connect like `client_of`. If the member is not running, read its data directory instead and print a warning."""
+    """Connect like `client_of`, or read the data directory of a stopped member. Warn if the data may be outdated."""
     try:
-        return client_of(args)
+        client = client_of(args)
     except Unreachable:
         from coord.cli.stopped import StoredClient, read_directory  # loads most of the library
 
         path = data_dir_of(args)
         if path is None or (stored := read_directory(path)) is None:
             raise
-    complain(stored.warning())
-    return StoredClient(stored)
+        to = stored.coordinator.machine.move.destination
+        complain(closed_warning(to) if to else stored.warning())
+        return StoredClient(stored)
+    with ExitStack() as on_error:
+        on_error.callback(client.close)
+        # A client of a remote group logs this warning itself.
+        if not endpoints_of(args) and (to := client.call("settings", getattr(args, "timeout", 10.0)).get("moved_to")):
+            complain(closed_warning(to))
+        on_error.pop_all()
+    return client

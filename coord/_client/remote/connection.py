@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 from coord._client.counters import Counters
+from coord._client.moved import closed_warning
 from coord._client.remote.member_selector import HELLO_RETRY_SECONDS, MemberSelector
 from coord._client.session import OwnSession
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -349,6 +350,8 @@ class MemberConnection:
         self.member_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
         _log.info("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
+        if self.settings.get("moved"):
+            _log.warning("%s: %s", self.identity.name, closed_warning("the address that `coord status` shows"))
         self._ping_at, self._renewals_sent, self._member_age, self._spares_ping = now, 0, 0, False
         self._member_revision = 0
         if self.process is not None:

@@ -37,6 +37,11 @@ class Move(NamedTuple):
     #: the claim of the move that created the group.
     claim: str = ""
 
+    @property
+    def destination(self) -> str | None:
+        """The new address if the group is closed, or None."""
+        return None if self.stage == OPEN else self.to
+
 
 NO_MOVE = Move()
 

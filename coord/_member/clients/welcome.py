@@ -27,6 +27,8 @@ def welcome(replica: ReplicaState, joining: Joining, group_hash: int, state: str
         # A `session_ttl` that the group accepts from clients. The log of a new group has no limit yet.
         own = settings["session_ttl"]
         settings["ttl_max"] = min(own, replica.machine.locks.gate.ttl_max or own)
+    if replica.machine.move.destination:
+        settings["moved"] = 1
     members = [] if state == OTHER_GROUP else members_of(replica, joining)
     return Welcome(
         *(group_hash, state, core.leader or "", core.term, members),

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import itertools
 import secrets
+import subprocess
+import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +18,7 @@ import coord
 from cli.harness import error_line, parsed, run, run_forked, run_process
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
+from coord._features.candidate import Candidate
 from coord.cli.move_postgres import PostgresTarget
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -109,6 +112,28 @@ def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, cap
     (problem,) = [one for one in parsed("status", "-d", old.directory)["problems"] if one["kind"] == "moved"]
     assert old.url in problem["text"]
     old.check_moved()
+
+
+def test_a_process_or_command_that_only_reads_the_old_group_is_warned(old, caplog):
+    assert old.move().returncode == 0
+    for is_running in (True, False):
+        done = run_forked("get", "k", "-d", old.directory)
+        assert (done.stdout, f"has moved to {old.url}" in done.stderr) == ("1\n", True), is_running
+        old.node.stop()
+    old.start()
+    until(lambda: f"has moved to {old.url}" in caplog.text, "the member's warning")
+    script = f"import coord; coord.open(data_dir={old.directory!r}, group={old.group!r}).config['k']"
+    attached = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=MAX_WAIT)
+    assert "has moved to" in attached.stderr
+
+
+def test_a_refused_candidate_logs_once(old, caplog, monkeypatch):
+    refusals, back_off = [], Candidate._back_off
+    monkeypatch.setattr(Candidate, "_back_off", lambda self, _: refusals.append(back_off(self, 0.01)))
+    assert old.move().returncode == 0
+    old.node.election("e").volunteer()
+    until(lambda: len(refusals) > 3 and "was refused" in caplog.text, "several refusals")
+    assert caplog.text.count("was refused") == 1
 
 
 def test_a_worker_with_the_address_waits_until_the_old_holder_is_done(old, caplog):

@@ -242,7 +242,7 @@ def _describe(settings: Settings, keys: Keys | None) -> str:
         role = "part of a single-machine group"
     data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
     security = "" if settings.store else ", with keys" if keys else ", without keys"
-    sources = ", ".join(sorted(set(settings.sources.values()))) or "the defaults in the code"
+    sources = ", ".join(sorted(set(settings.sources.values()))) or "the application's code"
     return f"this process is {role} (group {settings.group!r}{data}{security}). Settings from {sources}."
 
 

@@ -252,7 +252,8 @@ class Serving:
             if unserved != self.unserved:
                 _log.warning(
                     "No process serves %s. %s declares this work but does not run it, because %s. Start a worker "
-                    "that serves it. If this process should, add a plugin from coord.contrib or set COORD_SERVE=1.",
+                    "that serves it, or check that worker's log. If this process should serve it, add a plugin from "
+                    "coord.contrib or set COORD_SERVE=1.",
                     *arguments,
                 )
             self._set_unserved(loop, unserved)

@@ -33,8 +33,9 @@ _ROWS_MAX = 10_000
 class Listing:
     """The jobs at one time."""
 
-    def __init__(self, jobs: dict[str, JobStatus]) -> None:
-        self.jobs, self.read_at, self.now = jobs, clock(), timestamp()
+    def __init__(self, jobs: dict[str, JobStatus], read_at: float) -> None:
+        """Create a listing. `read_at` is the time on `clock` at which the read started."""
+        self.jobs, self.read_at, self.now = jobs, read_at, timestamp()
 
     @cached_property
     def rows(self) -> str:
@@ -77,9 +78,8 @@ class JobCache:
         started_at, cpu_time = clock(), time.thread_time()
         try:
             store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
-            listing = Listing(
-                self._reader.read(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
-            )
+            jobs = self._reader.read(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
+            listing = Listing(jobs, started_at)
             listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
             self.listing, self._failure = listing, ""
         except CoordError as error:

@@ -171,6 +171,9 @@ class ScheduleCheck:
             return Finding(is_answered=True)
         if (finding := self._find_lock(run)) is not None:
             return finding
+        # The timer's copy of the trigger may be outdated, and a job is shown as running while its lock is held.
+        if self._store.read(trigger.path, True)[1] != trigger.revision:
+            return Finding(is_answered=True)
         if (finding := self._run(due, run, lambda now: True)) is None:
             return self._find_lock(run) or Finding(wait=None)
         if run.outcome == DONE:

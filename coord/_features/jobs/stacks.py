@@ -28,9 +28,16 @@ def stack_of(thread: int, coroutine: object) -> str:
 
 
 def describe(error: BaseException) -> str:
-    """Return the type and the message of `error`. That is its repr, unless the repr is too long or has no message."""
+    """Return the type and the message of `error`. That is its repr, unless the repr is too long or has no message.
+
+    The repr of an OSError omits its filenames, so they are added as the constructor takes them.
+    """
     with ignoring(Exception):  # both methods may be the application's
         text = repr(error)
+        if isinstance(error, OSError) and type(error).__repr__ is OSError.__repr__ and error.filename is not None:
+            names = (error.filename,) if error.filename2 is None else (error.filename, None, error.filename2)
+            if error.filename not in error.args[2:]:
+                text = f"{type(error).__name__}({', '.join(map(repr, error.args + names))})"
         if len(text) <= ERROR_LENGTH_MAX and (error.args or not str(error)):
             return text
         return f"{type(error).__name__}: {error}"

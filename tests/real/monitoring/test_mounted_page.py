@@ -24,8 +24,10 @@ from selenium.webdriver.common.keys import Keys
 import coord
 import coord.contrib.flask
 from coord._consensus.wire.timetable import Timetable
-from coord._features.dashboard.job_cache import JobCache
+from coord._features.dashboard import actions, job_cache
+from coord._features.dashboard.job_cache import JOB_CACHE, JobCache
 from coord.contrib import dashboard
+from coord.health import Health
 from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
 from mounting.viewer import patient_actions  # noqa: F401
 from support.etcd_servers import Etcd
@@ -188,6 +190,72 @@ def test_a_failing_schedule_shows_its_retry_only_if_an_attempt_is_left(app, here
     click(page, "run")
     page.until(lambda: page.fact("Retry") == "no attempt is left")
     assert re.fullmatch(r"in \d+ \w+", page.text(".job .next"))
+
+
+def test_a_failed_schedule_is_late_only_without_a_worker(app, here):
+    page = app.page
+    # The retry delay ends after the next due time.
+    here.schedule("sync", "0 0 1 1 *", immediately=True, retry=400 * 86_400)(lambda: 1 / 0)
+    page.until(lambda: page.jobs() == {"sync": "failing"})
+    page.until(lambda: page.run("return data.jobs.jobs[0].overdue > LATE"))
+    assert re.fullmatch(r"in \d+ \w+", page.text(".job .next"))
+    for key in here.config.keys("coord/serving/"):
+        del here.config[key]
+    page.until(lambda: page.text(".job .next").endswith(" late"))
+
+
+def test_a_reply_appears_with_its_attempt_although_the_listing_is_cached(app, here, monkeypatch):
+    page = app.page
+    here.schedule("export", "0 0 1 1 *")(lambda: None)
+    page.until(lambda: page.jobs() == {"export": "scheduled"})
+    page.click(".job .toggle")
+    run, get = actions._ACTIONS["run"], JobCache.get
+
+    def run_in_another_process(request):
+        outdated = iter([get(JOB_CACHE.get(request.caller), request.caller, MAX_WAIT)] * 9)
+        reply = run(request)
+        monkeypatch.setattr(JobCache, "get", lambda *given: next(outdated, None) or get(*given))
+        return reply
+
+    monkeypatch.setitem(actions._ACTIONS, "run", run_in_another_process)
+    assert click(page, "run") == "export ran successfully."
+    assert page.texts(".attempt .badge") == ["Succeeded"]
+
+
+def test_a_reply_waits_for_a_brief_hold_of_the_lock(app, here, monkeypatch):
+    page, holds = app.page, []
+    here.schedule("export", "0 0 1 1 *")(lambda: None)
+    page.until(lambda: page.jobs() == {"export": "scheduled"})
+    page.click(".job .toggle")
+    run, load = actions._ACTIONS["run"], Health._jobs_report
+
+    def run_and_lock(request):
+        reply = run(request)
+        holds.append(here.lock("once:export").acquire(timeout=MAX_WAIT))
+        return reply
+
+    def load_and_release(health):
+        is_held, report = bool(holds), load(health)
+        if is_held and '"running_on":"web-1"' in report:
+            holds.pop().release()
+        return report
+
+    monkeypatch.setattr(job_cache, "_REUSE_FACTOR", 0)
+    monkeypatch.setitem(actions._ACTIONS, "run", run_and_lock)
+    monkeypatch.setattr(Health, "_jobs_report", load_and_release)
+    assert click(page, "run") == "export ran successfully."
+    assert page.jobs() == {"export": "scheduled"} and not holds
+
+
+def test_the_idle_member_is_not_listed_as_a_worker(browser, tmp_path_factory):
+    with coord.open(data_dir=tmp_path_factory.mktemp("d"), options=STEADY) as here, mounted(browser, here) as app:
+        page = app.page
+        here.schedule("export", "0 0 1 1 *")(lambda: None)
+        page.until(lambda: "schedules" in page.text("#sessions"))
+        page.until(lambda: page.run("return data.report.sessions.some(session => session.owner === 'node')"))
+        assert [row[0] for row in page.rows("sessions")] == [here.name]
+        page.find("#search").send_keys("node")
+        page.until(lambda: ["node", "member of the group"] in [row[0].split("\n") for row in page.rows("sessions")])
 
 
 def test_intervals_have_units_and_only_a_search_shows_internal_keys(app, here):

@@ -4,6 +4,7 @@ import random
 from contextlib import suppress
 from datetime import datetime, timezone
 from itertools import pairwise
+from urllib.error import HTTPError
 
 import pytest
 
@@ -11,7 +12,9 @@ import coord
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
+from coord._features.jobs.check import ScheduleCheck
 from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform import logs
@@ -83,6 +86,42 @@ def test_a_trigger_overrides_a_pause_the_retry_delay_and_attempts(site):
         job.trigger(due=datetime.fromtimestamp(NOON - 1, timezone.utc))
     assert seconds(site) == [0, 0, 0, -DAY] and not site.group["c"].config.keys("coord/once-triggers/")
     assert {attempt.triggered_by for attempt in attempts(site)} == {"c"}
+
+
+def test_a_worker_that_is_late_for_a_trigger_does_not_take_the_lock(site, monkeypatch):
+    job, answer, enter, holders = site.declare(HOUR), ScheduleCheck._answer, JobInvocation.enter, []
+    delays = [0.0, 1.0, 2.0]
+    site.group.run(5)
+
+    def late_answer(check, trigger):
+        check._store.sleep(delays.pop())
+        return answer(check, trigger)
+
+    monkeypatch.setattr(ScheduleCheck, "_answer", late_answer)
+    monkeypatch.setattr(JobInvocation, "enter", lambda run, *given: (holders.append(run), enter(run, *given)))
+    assert job.trigger(again=True).outcome == "ran"
+    site.group.run(5)
+    assert not delays and len(holders) == len(site.runs) == 1
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [
+        (OSError(2, "Missing", "a.txt"), "FileNotFoundError(2, 'Missing', 'a.txt')"),
+        (OSError(18, "Other device", "a", None, b"b"), "OSError(18, 'Other device', 'a', None, b'b')"),
+        (OSError(2, "Missing"), "FileNotFoundError(2, 'Missing')"),
+        (OSError("disk full"), "OSError('disk full')"),
+        (HTTPError("http://shop.test", 404, "Not Found", {}, None), "HTTPError: HTTP Error 404: Not Found"),
+    ],
+)
+def test_the_recorded_error_has_the_filenames(single, error, text):
+    @single.group["a"].once("job", key="k")
+    def job():
+        raise error
+
+    with pytest.raises(type(error)):
+        job()
+    assert attempts(single)[0].error == text
 
 
 def test_a_trigger_that_cannot_start_is_withdrawn(single):

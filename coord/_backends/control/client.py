@@ -187,10 +187,8 @@ class ControlClient:
 
     def _connect_error(self, error: OSError) -> str:
         why = error.strerror or error
-        return (
-            f"no node is listening at {self.address.text}: {why}. Start your application or `coord node`, which runs "
-            "the group's member. Check that the node is running as this user."
-        )
+        remedy = "Check that your application or `coord node` is running as this user."
+        return f"no node is listening at {self.address.text}: {why}. {remedy}"
 
 
 def _parse_response(answer: object) -> tuple[str, Any]:

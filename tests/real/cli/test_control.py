@@ -345,7 +345,9 @@ def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_a_missing_socket_is_reported(workdir: Path) -> None:
-    with pytest.raises(CommandError, match=r"no node is listening .* Check that the node is running"):
+    with pytest.raises(
+        CommandError, match=r"no node is listening .* Check that your application or `coord node` is running"
+    ):
         ControlClient(control_address(None, str(workdir)))
 
 

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 from coord._client.counters import Counters
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.commands import OPEN
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.transaction_table import INTENT, Decision
 from coord._consensus.paxos import fields
@@ -115,7 +114,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "key_count": len(machine.store),
         "revision": machine.store.revision,
         "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
-        "moved_to": None if machine.move.stage == OPEN else machine.move.to,
+        "moved_to": machine.move.destination,
     }
 
 

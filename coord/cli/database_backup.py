@@ -63,7 +63,7 @@ def restore(args: argparse.Namespace, settings: Settings, saved: BackupMetadata,
         return OK
     print(printable(f"restored group {settings.group} in {shown}, with the state at entry {saved.index}"))
     print(f"lock grants begin in about {delay:.0f} s; until then, jobs and calls that take a lock wait")
-    print("the old group, if it still exists, stays open and would run all jobs too; `coord move` would close it")
+    print("make sure that no process uses the old group: it is still open, and would run every job again")
     return OK
 
 

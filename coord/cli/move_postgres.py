@@ -9,6 +9,7 @@ from coord._backends.postgres import restore
 from coord._backends.settings import Settings
 from coord._consensus.machine.move import MoveProgress
 from coord._consensus.machine.state_snapshot import read_state
+from coord._consensus.wire import version as protocol
 from coord._features.jobs.records import timestamp
 from coord.cli.control import client_of, endpoints_of
 from coord.cli.database import open_database
@@ -42,7 +43,9 @@ class PostgresTarget(Target):
     def open(self, claim: NamespaceClaim) -> None:
         if not claim.opened:
             with client_of(self._args) as client:
-                state = read_state(request_state(client, self._args.timeout)[1])
+                saved, chunks = request_state(client, self._args.timeout)
+                protocol.check(saved.membership.protocol)
+                state = read_state(chunks)
             restore.finish_move(self._database, state, timestamp(), claim.encode())
 
     def _create(self, claim: NamespaceClaim) -> None:

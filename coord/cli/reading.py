@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._client.moved import closed_warning
-from coord.cli.control import client_of, data_dir_of, endpoints_of
+from coord.cli.control import client_of, data_dir_of
 from coord.cli.output import complain
 
 
@@ -26,8 +26,7 @@ def reader_of(args: argparse.Namespace) -> ControlClient:
         return StoredClient(stored)
     with ExitStack() as on_error:
         on_error.callback(client.close)
-        # A client of a remote group logs this warning itself.
-        if not endpoints_of(args) and (to := client.call("settings", getattr(args, "timeout", 10.0)).get("moved_to")):
+        if to := client.moved_to(getattr(args, "timeout", 10.0)):
             complain(closed_warning(to))
         on_error.pop_all()
     return client

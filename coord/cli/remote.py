@@ -37,7 +37,7 @@ class _UnwatchedBackend(ClientBackend):
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
-        remote.connection.process = None
+        remote.connection.process, remote.connection.logs_move = None, False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 
@@ -106,6 +106,10 @@ class InProcessConnection(ControlClient):
             stack.callback(server.close, _END_SECONDS)
             super().__init__(server.address)
             self._end = stack.pop_all()
+
+    def moved_to(self, timeout: float) -> str | None:
+        engine = caller_of(self.client).running_loop().engine
+        return engine.connection.moved_to if isinstance(engine, Remote) else None
 
     def close(self) -> None:
         super().close()

@@ -123,7 +123,7 @@ class _StandbyBackend(SharedBackend):
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
         # If this process is killed, its program may run a little longer, so its locks must last until the lease ends.
-        remote.connection.process = None
+        remote.connection.process, remote.connection.logs_move = None, False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 

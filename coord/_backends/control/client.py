@@ -108,6 +108,11 @@ class ControlClient:
         assert kind == DONE
         return value
 
+    def moved_to(self, timeout: float) -> str | None:
+        """Return the group's new address if `coord move` has closed the group, or None."""
+        to: str | None = self.call("settings", timeout).get("moved_to")
+        return to
+
     def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
         """Send a request and yield the response items.
 

@@ -103,6 +103,8 @@ class MemberConnection:
         self.address: str | None = None
         #: The identity of this process, which is sent to an attached member on the same machine.
         self.process: ProcessIdentity | None = None
+        #: Commands clear this, because `coord move` itself connects to the closed group.
+        self.logs_move = True
         self.selector = selector
         #: The attached member's name, and the options that it shares with clients.
         self.member_name = ""
@@ -350,13 +352,18 @@ class MemberConnection:
         self.member_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
         _log.info("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
-        if self.settings.get("moved"):
-            _log.warning("%s: %s", self.identity.name, closed_warning("the address that `coord status` shows"))
+        if self.logs_move and (to := self.moved_to):
+            _log.warning("%s: %s", self.identity.name, closed_warning(to))
         self._ping_at, self._renewals_sent, self._member_age, self._spares_ping = now, 0, 0, False
         self._member_revision = 0
         if self.process is not None:
             self.send(Alive(*self.process))
         self._owner.on_connected()
+
+    @property
+    def moved_to(self) -> str | None:
+        """Where to find the group if it was closed when this client attached. `Welcome` has no room for an address."""
+        return "the address that `coord status` shows" if self.settings.get("moved") else None
 
     def learn(self, leader: str, members: list[tuple[str, str, bool]]) -> None:
         """Record the group's current leader and its list of members."""

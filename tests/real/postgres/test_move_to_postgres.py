@@ -116,6 +116,8 @@ def test_a_process_without_the_address_runs_no_job_and_logs_the_address(old, cap
 
 def test_a_process_or_command_that_only_reads_the_old_group_is_warned(old, caplog):
     assert old.move().returncode == 0
+    remote = run_forked("get", "k", "--endpoints", f"ipc://{old.directory}/attach.sock", "--group", old.group)
+    assert (remote.stdout, remote.stderr.count("has moved to")) == ("1\n", 1)
     for is_running in (True, False):
         done = run_forked("get", "k", "-d", old.directory)
         assert (done.stdout, f"has moved to {old.url}" in done.stderr) == ("1\n", True), is_running

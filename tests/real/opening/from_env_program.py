@@ -72,7 +72,7 @@ def watch_continues_from_the_fork():
 def forks_and_restarts():
     join(fork(count))  # before the parent's first use
     events = queue.SimpleQueue()
-    here.config.watch("signal", callback=events.put)
+    here.config.watch("signal", callback=events.put, conflate=False)
 
     def child():
         assert here.lock("parent").acquire(blocking=False) is None

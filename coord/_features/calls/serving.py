@@ -67,6 +67,8 @@ class Serving:
         self._requested_in, self._suspended = 0, ""
         #: Set by `coord.testing`, so that results do not depend on the test runner's processes or environment.
         self.always = False
+        #: Why `coord.testing` keeps this process from serving, whatever the application or a plugin requests.
+        self.disabled = ""
         #: The coordinator was running when this process was forked, and this process has not called `start`.
         self.inherited = False
         frameworks.flask_command()  # other threads cannot find it
@@ -146,8 +148,8 @@ class Serving:
 
     def exemption(self) -> Exemption | None:
         """Return why this process does not serve, or None if it serves."""
-        if self._suspended:
-            return Exemption(self._suspended)
+        if reason := self.disabled or self._suspended:
+            return Exemption(reason)
         if self.always:
             return None
         if (wanted := self.wanted) is False:
@@ -207,8 +209,10 @@ class Serving:
     def _refresh(self, loop: Loop) -> None:
         self._apply(loop)
         self._keep_awake(loop)
+        if self.disabled or self._suspended:
+            return
         checks = not self.active or (self._waived is not None and self._waived.hands_back)
-        if checks and not self._suspended and (self._work or self.unserved) and loop.clock() >= self._check_at:
+        if checks and (self._work or self.unserved) and loop.clock() >= self._check_at:
             self._check_at, thread = math.inf, loop.executor("serving")
             thread.run(partial(self._check, loop, list(self._work)))
             thread.close()

@@ -11,6 +11,7 @@ import sys
 from support.checkout import IMPORT_ROOTS, ROOT
 
 COMMANDS = {
+    "repeat": "the real tests that you changed, several times under CPU load",
     "conformance": "the public API on every entry point, with a matrix of the results",
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
     "mutants": "known bugs, injected one at a time, and how soon the simulation catches each",
@@ -42,6 +43,7 @@ _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile",
 #: Commands whose module has another name.
 _MODULES = {
     **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
+    "repeat": "support.repeat",
     "sharded": "campaigns.shards",
     "scheduled": "campaigns.schedules",
     "mutants": "simulation.mutant_search",

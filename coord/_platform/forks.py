@@ -66,6 +66,7 @@ _started: WeakOrderedSet[ForkAware] = WeakOrderedSet()
 #: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
 _guarded: WeakOrderedSet[ForkGuard] = WeakOrderedSet()
 _taken: dict[int, list[Any]] = {}
+_child_hooks: dict[Callable[[], None], None] = {}
 _hooks_installed = False
 #: The process that registered the objects in `_started`.
 _pid = 0
@@ -124,15 +125,31 @@ def install_hooks() -> None:
         uwsgi.after_fork(run_missed_hooks)
 
 
+def after_fork(function: Callable[[], None]) -> None:
+    """Call `function` in each forked child, even if uWSGI has forked it without Python's hooks. Idempotent."""
+    install_hooks()
+    _child_hooks[function] = None
+
+
 def run_missed_hooks() -> None:
-    """Run Python's after-fork handling if this process was forked without it, which uWSGI does by default.
+    """Run coord's fork hooks if C code has forked this process without Python's, which uWSGI does by default."""
+    if not _hooks_installed or _pid == os.getpid():
+        return
+    if not uwsgi.is_host():  # coord has no threads in a master that forks in this way
+        _reinitialize_interpreter()
+    if _pid != os.getpid():
+        _after_fork_in_child()
 
-    Such a child cannot start threads until the handling has run. In any other process, this function does nothing.
-    """
-    if _hooks_installed and _pid != os.getpid():
-        import ctypes
 
-        ctypes.pythonapi.PyOS_AfterFork_Child()
+def _reinitialize_interpreter() -> None:
+    """Make the calls that the C API requires around a fork. A new thread could otherwise wait forever for the GIL."""
+    with suppress(ImportError, AttributeError):
+        from ctypes import pythonapi
+
+        after_fork_in_child = pythonapi.PyOS_AfterFork_Child
+        if sys.version_info >= (3, 13):
+            pythonapi.PyOS_BeforeFork()  # the next call aborts unless this one has taken the import lock
+        after_fork_in_child()
 
 
 def unregister(obj: ForkAware) -> None:
@@ -165,6 +182,8 @@ def is_multiprocessing_child() -> bool:
 
 
 def _before_fork() -> None:
+    if _pid != os.getpid():
+        return  # the threads that hold the locks do not exist in this process
     taken = _taken[threading.get_ident()] = []
     for guard in sorted(_guarded.all(), key=lambda guard: guard is _innermost):
         lock = guard.lock
@@ -181,7 +200,7 @@ def _after_fork_in_child() -> None:
     global _pid, _execs
     _pid = os.getpid()
     # The hook gets no arguments, so inspect its caller to see what forked. There is no caller if C code forked.
-    with suppress(ValueError):
+    with suppress(ValueError, AttributeError):
         _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
     _taken.clear()
     gil.forget_all()
@@ -190,9 +209,9 @@ def _after_fork_in_child() -> None:
     started = _started.all()
     _started.clear()
     errors = []
-    for obj in started:
+    for hook in [obj._release_in_child for obj in started] + list(_child_hooks):
         try:
-            obj._release_in_child()
+            hook()
         except Exception as error:
             errors.append(error)  # the other objects must still release their locks
     if errors:

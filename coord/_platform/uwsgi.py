@@ -22,6 +22,11 @@ def _api() -> Any:
     return module if hasattr(module := sys.modules.get("uwsgi"), "worker_id") else None
 
 
+def is_host() -> bool:
+    """Return whether uWSGI runs this process."""
+    return _api() is not None
+
+
 def is_worker() -> bool:
     return (api := _api()) is not None and bool(api.worker_id())
 
@@ -45,15 +50,20 @@ def forks_without_hooks() -> bool:
     return is_master() and not _api().opt.get("py-call-uwsgi-fork-hooks")
 
 
-def check_threads() -> None:
-    """Raise ConfigurationError if uWSGI's options do not allow a background thread in this process."""
-    if _scoped or (api := _api()) is None:
-        return
-    if not getattr(api, "has_threads", False):
+def check_thread_support() -> None:
+    """Raise ConfigurationError if uWSGI runs no threads, which is the default before 2.0.27."""
+    if (api := _api()) is not None and not getattr(api, "has_threads", False):
         raise ConfigurationError(
             "uWSGI runs without thread support, so coord's background thread would stall. Nothing was started. Pass "
             "--enable-threads to uWSGI."
         )
+
+
+def check_threads() -> None:
+    """Raise ConfigurationError if uWSGI's options do not allow a background thread in this process."""
+    if _scoped:
+        return
+    check_thread_support()
     if forks_without_hooks():
         raise ConfigurationError(
             "coord cannot be used while uWSGI's master loads the application, because a worker that is forked beside "

@@ -29,10 +29,9 @@ def serve(here: Handle) -> None:
     without `--enable-threads`.
     """
     caller, role = caller_of(restartable(here)), frameworks.role()
-    with uwsgi.scoped_start():
-        uwsgi.check_threads()
+    uwsgi.check_thread_support()
     if role is not None and role.kind == "master":
-        os.register_at_fork(after_in_child=partial(_after_fork, caller, os.getpid()))
+        forks.after_fork(partial(_after_fork, caller, os.getpid()))
     elif role is None and frameworks.flask_command() in ("", "run") and not frameworks.is_pytest:
         importing = [module for module in list(sys.modules.values()) if frameworks.is_importing(module)]
         threading.Thread(target=_serve_once_loaded, args=(caller, importing), name="coord-plugin", daemon=True).start()

@@ -20,7 +20,7 @@ from django.core import wsgi as django_wsgi
 
 import coord
 import coord.aio
-from coord._platform import frameworks
+from coord._platform import forks, frameworks
 from coord.contrib import asgi, wsgi
 from coord.contrib.django._connections import close_pools, closing_connections, forget_pools
 from coord.contrib.django._settings import from_settings
@@ -46,7 +46,7 @@ def _handle() -> coord.aio.Coordinator:
     if not _handles:
         sync = from_settings()
         sync.wrap_work(closing_connections)
-        os.register_at_fork(after_in_child=forget_pools)
+        forks.after_fork(forget_pools)
         _handles.setdefault(None, coord.aio.Coordinator(sync))  # atomic, and an unused handle has started nothing
     return _handles[None]
 

@@ -160,11 +160,14 @@ def test_no_handle_can_be_pickled(tmp_path: Path) -> None:
 
 
 BELOW = """
-import ctypes, os, sys, coord
+import ctypes, os, sys, time, coord
 here = coord.open(data_dir=sys.argv[1], registry=None, on_fork=sys.argv[2])
 # If another thread has asked for the interpreter, the child would wait for ever for it to take over.
 sys.setswitchinterval(60)
 here.config["x"] = 0
+busy_until = time.monotonic() + 0.7  # coord's threads then wait for the GIL during the fork
+while time.monotonic() < busy_until:
+    pass
 if not ctypes.PyDLL(None).fork():
     for ask in (lambda: here.config["x"], lambda: here.config.update("x", lambda x: x + 1)):
         try:
@@ -179,7 +182,6 @@ here.stop()
 
 @pytest.mark.parametrize(("on_fork", "said"), [("attach", "0\n1\n"), ("raise", "ForkedError\nForkedError\n")])
 def test_a_fork_from_c_is_detected(tmp_path: Path, on_fork: str, said: str) -> None:
-    """As uWSGI forks by default."""
     done = subprocess.run(
         [sys.executable, "-c", BELOW, str(tmp_path / "d"), on_fork],
         env={**os.environ, "PYTHONPATH": search_path()},

@@ -11,17 +11,16 @@ from __future__ import annotations
 import os
 import re
 import socket
-import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import product
 
 from coord._consensus.raft.membership import is_name
+from coord._platform import startups
 from coord._platform.clock import clock
 from coord._platform.dns import Lookup
 from coord._platform.strings import split_list, variable
-from coord._platform.threads import wait_in_slices
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import endpoint_of, parse_peer
 
@@ -222,7 +221,7 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
             return _named(wanted, hosts)
         if hosts is not None or clock() < deadline or not known:  # keep the last answer if this lookup timed out
             known = lookup.error if hosts is None else f"it lists {', '.join(hosts) or 'none'}"
-        wait_in_slices(time.sleep, max(0.0, min(_RETRY_SECONDS, deadline - clock())))
+        startups.sleep(min(_RETRY_SECONDS, deadline - clock()))
         if clock() >= deadline:
             raise Unavailable(
                 f"{wanted.field}: the DNS name {wanted.host} did not list {wanted.members} members within "

@@ -9,6 +9,7 @@ import socket
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Literal, cast
 
 from coord._backends.dns_seeds import DnsResolver, parse_dns
@@ -29,7 +30,7 @@ from coord._features.calls.lifecycle import Lifecycle
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
-from coord._platform import forks, shutdown
+from coord._platform import forks, shutdown, startups
 from coord._platform.clock import clock
 from coord._platform.processes import this_process
 from coord._platform.strings import shortened
@@ -49,6 +50,8 @@ _FORGOTTEN_SECONDS = 5.0
 _HOST_LENGTH_MAX = 40
 #: Timeout of the stop after a start that failed, in seconds.
 GIVE_UP_SECONDS = 5.0
+#: Seconds in which an aborted start may end its session, which holds nothing yet.
+_ABORT_SECONDS = 0.25
 #: Matches an address that may contain a password. The path of a socket may contain an @.
 _LOGIN = re.compile(r"^(?!ipc://).*@|://.+://.*@|password\s*=", re.I | re.S)
 
@@ -65,6 +68,8 @@ class ClientBackend:
     _work_over = True
     #: None if the coordinator cannot be restarted.
     _lifecycle: Lifecycle | None = None
+    #: The latest start of a coordinator without a lifecycle.
+    _startup: startups.Startup | None = None
     #: The prefix of the names of forked children, or None to use the default name.
     _stem: str | None = None
     #: Whether other processes of the application have the same `metrics` address.
@@ -124,7 +129,9 @@ class ClientBackend:
             self._lifecycle.start(timeout)
         elif self._caller.loop is None:
             self._caller.pid = os.getpid()  # the client may be created before a fork and started in the child
-            self.begin_run(timeout)
+            self._startup = startups.Startup(self._caller.name)
+            with self._startup.running():
+                self.begin_run(timeout)
         else:
             self._caller.running_loop().check()
             raise ConfigurationError(
@@ -135,7 +142,10 @@ class ClientBackend:
         if self._lifecycle is not None:
             self._lifecycle.stop(timeout)
         elif os.getpid() == self._caller.pid:
-            self.end_run(timeout)
+            if self._startup is not None and self._caller.loop is None:
+                self._startup.abort(timeout)
+            if self._caller.loop is not None:
+                self.end_run(timeout)
 
     def begin_run(self, timeout: float) -> None:
         loop = self._make_loop()
@@ -147,7 +157,9 @@ class ClientBackend:
         try:
             loop.start(timeout)
             self._start_metrics(loop)
-            if not self._await_attached(loop, deadline):
+            with startups.interrupted_by(partial(loop.stop_soon, _ABORT_SECONDS)):
+                is_attached = self._await_attached(loop, deadline)
+            if not is_attached:
                 raise self._caller.no_answer(True, timeout)
             self._caller.started()
         except BaseException:

@@ -8,7 +8,6 @@ import os
 import socket
 import sys
 import tempfile
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -18,6 +17,7 @@ from coord._backends.member_config import MemberConfig, generate_name, own_addre
 from coord._consensus.raft.membership import is_name
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord._consensus.storage.files import OsFiles
+from coord._platform import startups
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
@@ -132,7 +132,7 @@ def _discover(resolver: DnsResolver, timeout: float) -> str:
                 f"{answer.error or why}. Nothing was started. Check the DNS name, or pass "
                 f"advertise='tcp://ADDRESS:{resolver.seeds.port}' to start without waiting for DNS."
             )
-        time.sleep(max(0.0, retry_at - clock()))
+        startups.sleep(retry_at - clock())
 
 
 def local_address(listed: Sequence[str]) -> str | None:

@@ -24,7 +24,7 @@ import coord.errors as errors
 from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Member, Status
-from coord._platform import logs
+from coord._platform import logs, startups
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.processes import this_process
@@ -141,7 +141,9 @@ class Helper:
         """Start the member, after `load`. Raises the errors of `coord.Node.start`."""
         try:
             self._send(START, tuple(this_process() or ()), timeout, self._row)
-            if not self._answered.wait(timeout):
+            with startups.interrupted_by(self._answered.set):
+                has_answered = self._answered.wait(timeout)
+            if not has_answered:
                 raise Unavailable(f"the helper process for member {self.name!r} was not ready within {timeout:g} s")
             if self._error is not None:
                 raise self._error

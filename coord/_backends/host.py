@@ -40,7 +40,7 @@ from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, set_backend
 from coord._member.replica import Replica
 from coord._member.worker_versions import WorkerVersions
-from coord._platform import forks, shutdown
+from coord._platform import forks, shutdown, startups
 from coord._platform.clock import clock
 from coord._platform.gil import ContentionDetector
 from coord._platform.interrupts import ignoring, reraise_interrupt
@@ -257,7 +257,7 @@ class Host:
                     f"connections within {timeout:g} s. That process may be replaying a long log, may be paused, "
                     "or may be a coord.Node, which does not share its directory. Nothing was started."
                 )
-            self._leaving.wait(self._pause())
+            startups.sleep(self._pause())
         self._compare()
         forks.register(self)
         start_thread(self._thread, deadline)

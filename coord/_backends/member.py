@@ -51,7 +51,7 @@ from coord._member.conflict_file import read_conflict, record_conflict
 from coord._member.epoch import initial_epoch
 from coord._member.lease_file import read_leases
 from coord._member.replica import Replica, member_of
-from coord._platform import forks, shutdown, unreferenced
+from coord._platform import forks, shutdown, startups, unreferenced
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
@@ -79,6 +79,7 @@ class MemberBackend:
 
     stop_seconds = shutdown.STOP_SECONDS
     _control: Control
+    _startup: startups.Startup | None = None
 
     def __init__(
         self, coordinator: Coordinator, config: MemberConfig, healthcheck: Callable[[], object] | None = None
@@ -109,12 +110,18 @@ class MemberBackend:
             raise ConfigurationError(f"node {self.name!r} is already started. Create another Node for a second member.")
         # A node may be made before a fork, and started in the child.
         self._caller.pid = os.getpid()
+        self._startup = startups.Startup(self.name)
+        with self._startup.running():
+            self._start(timeout)
+
+    def _start(self, timeout: float) -> None:
         if self._unresolved is not None:
             self._addresses = self._check(peer_list.resolve(self._unresolved, timeout))
         self._locate(timeout)
         if self.config.bind is not None:
             dialled = self._addresses[self.name] if self.config.advertise is None else self.config.bind
             warn_about_listener(self.name, self.config.bind, dialled, self.options.max_clients, insecure=self._exposed)
+        startups.check()
         directory = self._open_directory()
         loop = self._make_loop(directory)
         # Create this before starting the loop, because a signal handler may call `stop` during the start.
@@ -131,6 +138,7 @@ class MemberBackend:
         forks.register(self)
         shutdown.register(self)
         try:
+            startups.check()
             loop.start(timeout)
         except BaseException:
             self._control.close(0.0)
@@ -179,6 +187,8 @@ class MemberBackend:
             finishing.finish(self._caller, timeout)
 
     def stop(self, timeout: float | None = None) -> None:
+        if self._startup is not None and self._caller.loop is None:
+            self._startup.abort(timeout)
         loop = self._caller.loop
         if os.getpid() != self._caller.pid or loop is None:
             return

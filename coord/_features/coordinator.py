@@ -134,7 +134,7 @@ class Coordinator:
             the 20 s if that is longer.
 
         Waiting calls raise an error, and later calls raise `ClosedError`. Locks that are still held are released, so
-        first stop the work that they protect.
+        first stop the work that they protect. A start that is in progress is aborted, and raises `ClosedError`.
         """
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 

@@ -7,20 +7,20 @@ A run lasts from a start to a stop, in one process. A restart and a fork both pr
 from __future__ import annotations
 
 import os
+import re
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
 from coord._features.calls.caller import Caller
-from coord._platform import forks, uwsgi
+from coord._platform import forks, startups, uwsgi
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.threads import Bell, start_thread, wait_for, wait_in_slices
-from coord.errors import ClosedError, Unavailable
+from coord.errors import ClosedError, CoordError, PermanentError, RetryableError, Unavailable
 
 _log = Log("coord.host")
 
@@ -55,6 +55,11 @@ class _DeferredStart:
         self.awaited_until = 0.0
 
 
+def _needs_repair(error: Exception) -> bool:
+    """Return whether a start failed because of a mistake, as opposed to an outage that may end by itself."""
+    return isinstance(error, PermanentError) or not isinstance(error, RetryableError | TimeoutError | ConnectionError)
+
+
 class Lifecycle:
     """Decides when a coordinator runs. Implements `coord._features.calls.caller.Starter`."""
 
@@ -81,9 +86,13 @@ class Lifecycle:
     def _forget_threads(self) -> None:
         #: The id of the thread that is starting the coordinator, or 0.
         self._starting = 0
+        #: The latest start. It outlasts `_starting`, because it includes the stop that follows an abort.
+        self._startup: startups.Startup | None = None
         self._attaching = False
         #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
         self._deferred: dict[None, _DeferredStart] = {}
+        #: The mistakes that `_report` has logged since the last successful start.
+        self._reported: set[str] = set()
         #: One item for each call of `stop` in progress.
         self._stops: list[None] = []
         self._stop_ended = Bell()
@@ -194,12 +203,25 @@ class Lifecycle:
         except Exception as error:
             start.error = error
             if clock() > start.awaited_until > 0 and not self._stopped and os.getpid() == pid:
-                _log.warning("%s: cannot start, and will try again at its next use: %s", self._caller.name, error)
+                self._report(error, "and will try again at its next use")
         finally:
             if self._deferred.get(None) is start:
                 self._deferred.pop(None, None)
             start.has_ended = True
             start.ended.ring()
+
+    def _report(self, error: Exception, next_step: str) -> None:
+        """Log the failure of a start that no call is waiting for."""
+        name = self._caller.name
+        if not _needs_repair(error):
+            _log.warning("%s: cannot start, %s: %s", name, next_step, error)
+            return
+        cause = re.sub(r"[\d.]+", "", repr(error))  # durations and PIDs differ between attempts
+        if cause not in self._reported:
+            self._reported.add(cause)
+            # coord's own errors include the remedy. For any other error, the traceback is the only clue.
+            log = _log.error if isinstance(error, CoordError) else _log.exception
+            log("%s: cannot start, and runs no background work until this is fixed: %s", name, error)
 
     def _start_if_pending(self) -> None:
         with self._startup_lock(self._timeout) as deadline:
@@ -207,7 +229,7 @@ class Lifecycle:
                 self._begin(deadline)
 
     def stop(self, timeout: float | None) -> None:
-        """Stop the coordinator. If another thread is starting it, return immediately and let that thread stop it."""
+        """Stop the coordinator. A start in progress is aborted, and its thread then completes the stop."""
         forks.run_missed_hooks()
         caller = self._caller
         if os.getpid() != caller.pid:
@@ -216,6 +238,8 @@ class Lifecycle:
         try:
             self._stopped, self._inherited = True, False
             if self._starting and caller.start_pending:
+                assert self._startup is not None
+                self._startup.abort(timeout)
                 return
             caller.start_pending = False
             self._runs.end_run(timeout)
@@ -227,16 +251,25 @@ class Lifecycle:
 
     def _begin(self, deadline: float, *, restart: bool = False) -> None:
         """Start a run. If startup fails, restore the previous state and keep the registrations pending."""
+        self._startup = startups.Startup(self._caller.name)
+        with self._startup.running():
+            self._begin_or_restore(self._startup, deadline, restart)
+
+    def _begin_or_restore(self, startup: startups.Startup, deadline: float, restart: bool) -> None:
         caller = self._caller
         was_pending, was_stopped, pid = caller.start_pending, self._stopped, os.getpid()
         self._starting, caller.start_pending = threading.get_ident(), True
-        self._stopped = False
         try:
             # Renew only after setting the flags, so that a concurrent `stop` defers to this thread and leaves the new
             # run intact.
             if restart:
+                self._stopped = False
                 self._reset_run(forked=False)
+            if self._stopped:
+                startup.aborted.set()  # the stop came too early to find this start
+            startups.check()
             self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
+            self._reported.clear()
         except BaseException:
             if os.getpid() != pid:
                 raise  # a greenlet continues in a forked child, whose state belongs to another run
@@ -310,8 +343,8 @@ class Lifecycle:
                 self._start_if_pending()
             except Exception as error:
                 if not self._stopped:
-                    _log.warning("%s: cannot start, retrying in %g s: %s", caller.name, pause, error)
-                    time.sleep(pause)
+                    self._report(error, f"retrying in {pause:g} s")
+                    self._stop_ended.wait_for(lambda: self._stopped, pause)
                     pause = min(2 * pause, _RETRY_MAX)
         self._attaching = False
         if not self._stopped:

@@ -109,7 +109,7 @@ def test_a_lazy_handle_stopped_during_its_start_leaves_nothing_running(opened: O
     make = lazy._backend._make_member
 
     def stopped_meanwhile() -> HostMember | Helper:
-        thread = threading.Thread(target=lazy.stop)
+        thread = threading.Thread(target=lazy.stop, args=(0,))  # it must time out, because the start waits for it
         thread.start()
         thread.join()
         return make()

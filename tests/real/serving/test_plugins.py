@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import threading
 from contextlib import asynccontextmanager
 
 import pytest
@@ -28,8 +27,6 @@ def here(directory, monkeypatch):
     here = coord.from_env(data_dir=directory / "data", registry=None)
     yield here
     here.stop()
-    # A start in the background stops the coordinator when it ends, and uses the directory until then.
-    until(lambda: not any(thread.name.startswith("coord-attach") for thread in threading.enumerate()))
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import os
 import random
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from coord._backends import elastic_member
@@ -38,7 +39,7 @@ from coord._consensus.storage.files import OsFiles
 from coord._consensus.wire.version import OLDEST, features
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, set_backend
-from coord._member.replica import Replica
+from coord._member.replica import Replica, member_of
 from coord._member.worker_versions import WorkerVersions
 from coord._platform import forks, shutdown, startups
 from coord._platform.clock import clock
@@ -73,7 +74,7 @@ _RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
 #: While the member runs on a thread, its process is checked for CPU-bound threads every `_CHECK_SECONDS`. When busy
 #: checks outnumber idle checks by `_BUSY_CHECKS`, the member moves to a helper process.
 _CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
-#: Seconds that the member may take to hand its leadership over and to stop, when it moves.
+#: Seconds that the member may take for each step of a move: draining, handing its leadership over, and stopping.
 _MOVE_SECONDS = 2.0
 #: Seconds within which a member has to be ready after a takeover.
 _START_SECONDS = 60.0
@@ -152,9 +153,17 @@ class HostMember(MemberBackend):
         """Return the reason why the member cannot move to another process now, or ""."""
         if self._control.in_use:
             return "moving it would end a running coord command"
+        if self._caller.loop is not None and member_of(self._caller.loop).service.queries.is_changing_group:
+            return "moving it would interrupt a change of the membership or the leader"
         if self.config.metrics is not None and has_application_metrics(self.config.registry):
             return "a helper process could not serve the application's metrics on the metrics port"
         return ""
+
+    def drain(self, timeout: float) -> None:
+        """Wait until stopping would leave no client with an unknown outcome. The member must be stopped afterwards."""
+        with suppress(CoordError):  # the member has already stopped
+            loop = self._caller.running_loop()
+            loop.when(lambda: member_of(loop).service.queries.drain() or None, loop.clock() + timeout)
 
     def _expose(self, loop: Loop) -> Callable[[], None] | None:
         if not self._publishes:
@@ -397,6 +406,7 @@ class Host:
             self._stay(member, obstacle)
             return
         _log.info("%s: threads of this process are CPU-bound, so the member is moving to a helper process", member.name)
+        member.drain(_MOVE_SECONDS)
         self.hand_over(_MOVE_SECONDS)
         with self._changing:
             if self._leaving.is_set():

@@ -29,6 +29,7 @@ from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.lock_table import LockEvent
 from coord._consensus.wire.client_messages import (
     BYTES,
+    DRAIN,
     HELD,
     OVER,
     QUERY,
@@ -43,6 +44,7 @@ from coord._consensus.wire.client_messages import (
     LeaderUpdate,
     LockRow,
     LockUpdate,
+    QueryRequest,
     QueryResponse,
     Renewed,
     RenewedWithAge,
@@ -288,6 +290,10 @@ class Remote(EngineBase):
     # Incoming messages.
 
     def _on_busy(self, message: Busy) -> None:
+        if message.what == QUERY and message.number == DRAIN:
+            self.queries.member_is_draining = True
+            self.connection.send(QueryRequest(DRAIN, "confirm"))
+            return
         self.shed_reason = message.reason
         until = self.now + self._pause * self._rng.uniform(0.5, 1.0)
         if message.what == QUERY:

@@ -76,10 +76,13 @@ class Queries:
         self._waiting: deque[Query] = deque()
         self._in_flight: dict[int, Query] = {}
         self._not_before = 0.0
+        #: The attached member is about to restart, so queries that cannot be retried wait in `_held` for the next one.
+        self.member_is_draining = False
+        self._held: list[Query] = []
         self._error: CoordError | None = None
 
     def __len__(self) -> int:
-        return len(self._waiting) + len(self._in_flight)
+        return len(self._waiting) + len(self._held) + len(self._in_flight)
 
     def add(self, query: Query) -> None:
         if self._error is not None:
@@ -109,6 +112,10 @@ class Queries:
         ]
         while self._waiting and len(self._in_flight) < WINDOW:
             query = self._waiting.popleft()
+            if query.once and self.member_is_draining:
+                query.sent = None  # the member may have rejected it
+                self._held.append(query)
+                continue
             # Set `sent` first, because a caller that gives up sets `abandoned` and then reads `sent`.
             query.sent = now
             if query.abandoned:
@@ -141,6 +148,9 @@ class Queries:
     def member_lost(self) -> None:
         """Requeue in-flight queries for the next member. Queries that cannot be retried fail with OutcomeUnknown."""
         self._not_before = 0.0
+        self.member_is_draining = False
+        self._waiting.extendleft(reversed(self._held))
+        self._held.clear()
         in_flight, self._in_flight = self._in_flight, {}
         for query in reversed(in_flight.values()):
             if query.once:
@@ -168,7 +178,8 @@ class Queries:
     def end(self, error: CoordError) -> list[Query]:
         """Reject further queries, and return all unanswered queries."""
         self._error = error
-        left = [*self._in_flight.values(), *self._waiting]
+        left = [*self._in_flight.values(), *self._held, *self._waiting]
+        self._held.clear()
         self._in_flight.clear()
         self._waiting.clear()
         return [query for query in left if not query.abandoned]

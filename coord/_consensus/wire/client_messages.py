@@ -87,6 +87,10 @@ HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN = (
     *("questions", "watches", "forbidden"),
 )
 REASONS = (HELLO, CLIENTS, WINDOW_FULL, BYTES, QUERIES, WATCHES, FORBIDDEN)
+#: A number that no query has. A `Busy` for it announces that the member is about to restart. The client then sends no
+#: more queries that cannot be retried, and confirms that with a query of this number. Releases up to 0.4.0 never send
+#: either message, and take the announcement for an ordinary rejection, so it needs no protocol version.
+DRAIN = 0
 #: The option that sets the limit, for each reason that has a configurable limit.
 LIMITS = {BYTES: "max_clients_bytes", QUERIES: "max_client_questions"}
 

@@ -18,12 +18,13 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import Row, Write
-from coord._consensus.paxos.operations import RegisterCall
+from coord._consensus.paxos.operations import WRITES, RegisterCall
 from coord._consensus.raft.membership import CHANGES
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.client_messages import (
     COMPACTED,
     DENIED,
+    DRAIN,
     LATE,
     NOT_LEADER,
     OK,
@@ -34,6 +35,7 @@ from coord._consensus.wire.client_messages import (
     REFUSED,
     ROWS_MAX,
     UNSUPPORTED,
+    Busy,
     KeyRow,
     QueryRequest,
     QueryResponse,
@@ -57,6 +59,7 @@ ROW_BYTES = 64
 _CALL_TIMEOUT_FRACTION = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
 _READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
+_GROUP_CHANGES = ("change", "transfer")
 
 #: (status, value)
 Reply = tuple[str, Any]
@@ -110,6 +113,10 @@ class QueryService:
         self._held: dict[_Pending, None] = {}
         self._tickets = count()
         self._calls = RegisterCalls()
+        #: `drain` has been called.
+        self.is_draining = False
+        #: The clients that have yet to confirm the announcement of `drain`.
+        self._undrained: set[AttachedClient] = set()
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -119,6 +126,12 @@ class QueryService:
         place = (client.route, message.number)
         if place in self._pending:
             return  # a duplicate of a pending query, which is answered only once
+        if self.is_draining and message.number == DRAIN:
+            self._undrained.discard(client)
+            return
+        if self.is_draining and _has_effect(message):
+            self._connections.send(client, Busy(QUERY, message.number, QUERIES))
+            return
         replica = self._replica
         if message.number > PINGS:
             client.pinged_revision = max(client.pinged_revision, message.min_index)
@@ -137,6 +150,23 @@ class QueryService:
             replica.reads.add([pending.read])
         elif pending.poll is None:
             self._wait(pending)
+
+    def drain(self) -> bool:
+        """Accept no more queries that have an effect, and return whether a restart would now lose the outcome of none.
+
+        Call this repeatedly. The member must stop afterwards, because clients keep such queries for its successor.
+        """
+        if not self.is_draining:
+            self.is_draining = True
+            self._undrained = set(self._connections.clients.values())
+            for client in self._connections.clients.values():
+                self._connections.send(client, Busy(QUERY, DRAIN, QUERIES))
+        return not self._undrained and not any(_has_effect(pending.query) for pending in self._pending.values())
+
+    @property
+    def is_changing_group(self) -> bool:
+        """Whether a client is waiting for a change of the membership or the leader. Thread-safe."""
+        return any(pending.query.name in _GROUP_CHANGES for pending in self._pending.copy().values())
 
     def _confirmed(self, pending: _Pending, error: CoordError | None) -> None:
         """Continue a linearizable query once the local state is confirmed to be up to date. `error` is set if this
@@ -185,6 +215,7 @@ class QueryService:
 
     def forget(self, client: AttachedClient) -> None:
         """Drop the queries of a disconnected client."""
+        self._undrained.discard(client)
         for place, pending in list(self._pending.items()):
             if pending.client is client:
                 self._end(place, pending)
@@ -422,6 +453,13 @@ _ARGUMENTS = {name: answer.__code__.co_argcount - 2 for name, answer in _ANSWERS
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Arguments.
+
+
+def _has_effect(query: QueryRequest) -> bool:
+    """Return whether the query changes something, so that a client cannot repeat it after losing its connection."""
+    if query.name == "register" and len(query.arguments) > 1:
+        return query.arguments[1] in WRITES
+    return query.name in _GROUP_CHANGES
 
 
 def _text(argument: object) -> str:

@@ -207,6 +207,8 @@ class Service(Connections):
         return True
 
     def _hello(self, route: bytes, sender: Identity, message: Hello, size: int) -> None:
+        if self.queries.is_draining:
+            return  # the client repeats its `Hello`, which this member's successor answers
         key, known = self.key_of(route), self.clients.get(route)
         if known is not None and (known.name, known.incarnation) != (sender.name, sender.incarnation):
             self.forget(known)  # another client has this connection now

@@ -44,9 +44,7 @@ def create(backend: str, member: dict, **settings) -> coord.Coordinator:
     """Return a coordinator that runs, or shares, the member with the arguments `member`. It is not started."""
     if backend in ("single", "node", "process"):
         return coord.Node(**member, mode="process" if backend == "process" else "thread", **settings)
-    # With "auto", the member of this busy process would move during an arbitrary test, which then loses the outcome of
-    # its register write or membership change. Until it moves, the modes are the same. `opening/` tests the move.
-    mode = "process" if backend == "helper" else "thread"
+    mode = "process" if backend == "helper" else "auto"
     return coord.open(**member, mode=mode, on_fork="attach" if backend == "fork" else "raise", lazy=True, **settings)
 
 

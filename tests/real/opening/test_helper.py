@@ -7,6 +7,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -27,7 +28,7 @@ from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
 from opening.conftest import Opener
 from opening.harness import SMALL, ManyProcesses
-from support.waiting import until
+from support.waiting import MAX_WAIT, until
 
 
 def helper_of(one: coord.Client) -> int:
@@ -116,6 +117,31 @@ def test_the_member_moves_out_of_a_busy_process(opened: Opener, monkeypatch: pyt
     one.stop()
     assert other.lock("l").acquire() is not None
     assert other.config["k"] == 2
+
+
+def test_register_writes_keep_their_outcomes_while_the_member_moves(opened, monkeypatch):
+    is_busy = threading.Event()
+    monkeypatch.setattr(gil.ContentionDetector, "is_contended", lambda detector: is_busy.is_set())
+    monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr(host_member, "_MOVE_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
+    one = opened("a")
+    has_moved = threading.Event()
+
+    def count(key: str) -> None:
+        expected = 0
+        while not has_moved.is_set():
+            expected += 1
+            assert one.register(key).increment() == expected
+            is_busy.set()
+
+    with ThreadPoolExecutor(4) as threads:
+        results = threads.map(count, "abcd")
+        try:
+            until(lambda: isinstance(one._backend._host.member, Helper), "the move")
+        finally:
+            has_moved.set()
+        list(results)
 
 
 def test_the_member_moves_only_after_a_running_command_has_ended(opened, monkeypatch, caplog):

@@ -22,13 +22,16 @@ _log = Log("coord.host")
 
 
 @contextmanager
-def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
+def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True) -> Iterator[Node]:
     """Make `coordinator` a client of a new, empty in-memory group for the duration of the block.
 
     Its decorators, hooks and handles use that group. It starts at its first use, and may be stopped and started again
     without losing the group's data. The block receives the group's only member, which can act as another worker.
     Scheduled jobs run only when they are called or triggered, so that a test does not depend on the time of day.
     Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
+
+    serve: whether leader hooks, `leader_only` loops and shard functions run. By default they start with the first use
+        of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.
 
     A running coordinator is stopped first. After the block it is stopped and has its own settings again, so a stray
     call raises `ClosedError` instead of reaching the real group. Raises TypeError if it is not a coordinator.
@@ -40,12 +43,12 @@ def in_memory(coordinator: Coordinator | aio.Coordinator) -> Iterator[Node]:
         address = attach_address(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")))
         member = Node("test", bind=address, group=handle.group, options=for_member(handle.options), registry=None)
         stack.enter_context(member)
-        stack.enter_context(_redirected(handle, address))
+        stack.enter_context(_redirected(handle, address, serve))
         yield member
 
 
 @contextmanager
-def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
+def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
     if caller.loop is not None and caller.loop.running:
         _log.warning(
@@ -61,6 +64,8 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
     set_backend(handle, client)
     background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
     caller.runs_schedules, caller.runs_recovery, caller.serving.always = False, False, True
+    disabled = caller.serving.disabled
+    caller.serving.disabled = "" if serve else "it is inside in_memory(serve=False)"
     triggered = RUN_TRIGGERED.get(caller)
     RUN_TRIGGERED.set(caller, run_triggered)
     try:
@@ -71,5 +76,6 @@ def _redirected(handle: Coordinator, address: str) -> Iterator[None]:
         caller.rename(name, owner)
         caller.starter = starter
         caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
+        caller.serving.disabled = disabled
         RUN_TRIGGERED.set(caller, triggered)
         set_backend(handle, backend)

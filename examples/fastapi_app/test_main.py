@@ -14,7 +14,7 @@ DUE = datetime(2026, 1, 1, tzinfo=timezone.utc)
 
 @pytest.fixture
 def client():
-    with coord.testing.in_memory(here), TestClient(app) as client:  # `with` runs the lifespan
+    with coord.testing.in_memory(here, serve=False), TestClient(app) as client:  # `with` runs the lifespan
         yield client
 
 

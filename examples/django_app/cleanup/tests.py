@@ -14,7 +14,7 @@ DUE = datetime(2026, 1, 1, tzinfo=timezone.utc)
 
 class ClearSessionsTest(TestCase):
     def run(self, result=None):
-        with coord.testing.in_memory(here):
+        with coord.testing.in_memory(here, serve=False):
             return super().run(result)
 
     def test_it_deletes_only_expired_sessions(self):

@@ -45,6 +45,22 @@ def test_each_block_has_an_empty_group(kind, tmp_path):
     assert here.name == name
 
 
+def test_serve_false_runs_no_hook_or_shard_function_but_a_nested_block_does(tmp_path, monkeypatch):
+    monkeypatch.setenv("COORD_SERVE", "1")
+    here = coord.from_env(data_dir=tmp_path, registry=None)
+    ran = set()
+    here.on_leader(lambda leadership: (ran.add("leader"), leadership.stopping.wait()))
+    here.shards("feeds", count=1).on_assigned(lambda shard: (ran.add("shard"), shard.stopping.wait()))
+    job = here.schedule("sync", "@hourly")(lambda: ran.add("job"))
+    with in_memory(here, serve=False):
+        with here, here.lock("lock"):
+            job.trigger()
+            assert not here._caller.serving.active
+        assert ran == {"job"}
+        with in_memory(here), here:
+            until(lambda: ran == {"job", "leader", "shard"})
+
+
 def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
     here, elected = HANDLES["lazy open"](tmp_path / "data"), threading.Semaphore(0)
 

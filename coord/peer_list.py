@@ -216,7 +216,10 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     deadline, known = clock() + timeout, ""
     while True:
         lookup = Lookup(partial(look_up or host_names, wanted.host))
-        hosts = lookup.wait(deadline - clock())
+        while not lookup.is_done and clock() < deadline:
+            startups.check()
+            lookup.wait(min(_RETRY_SECONDS, deadline - clock()))
+        hosts = lookup.result
         if hosts is not None and len(hosts) >= wanted.members:
             return _named(wanted, hosts)
         if hosts is not None or clock() < deadline or not known:  # keep the last answer if this lookup timed out

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import fields
 from functools import partial
 from typing import Any, Literal, cast
@@ -19,8 +20,8 @@ from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import CallerVar, HasCaller, caller_of
 from coord._features.calls.serving import Serving
 from coord._features.coordinator import Coordinator, backend_of
-from coord._platform import shutdown, variables
-from coord._platform.logs import Log, blocking_logger
+from coord._platform import setting_warnings, shutdown, variables
+from coord._platform.logs import Log
 from coord._platform.paths import expand_path
 from coord._platform.strings import plain
 from coord.client import Client
@@ -85,11 +86,10 @@ def from_env(
     metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
         to connect serves its own metrics there, and another process takes over when that one exits.
 
-    Raises ConfigurationError for an invalid or contradictory setting. The message names the variable.
+    Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
+    for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.
     """
-    for warning in variables.misspellings():
-        blocking_logger("coord.host").warning("%s", warning)  # `Log` would start a thread
-    variables.switch("single_machine")  # only validates it
+    setting_warnings.log(setting_warnings.misspellings().values())
     if options is not None and not isinstance(options, Options):
         raise ConfigurationError(f"options must be a coord.Options object, got {type(options).__name__}.")
     defaults = {
@@ -107,17 +107,71 @@ def from_env(
         "insecure": insecure,
         "metrics": metrics,
     }
-    settings = _choose({setting: plain(value) for setting, value in defaults.items() if value is not None}, options)
-    keys = _choose_keys(settings, check_keys(keys, None))
-    with settings.naming_sources():
-        here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, keys, registry)
+    given = {setting: plain(value) for setting, value in defaults.items() if value is not None}
+    with _reporting_unprocessed_values(given):
+        variables.switch("single_machine")  # only validates it
+        settings = _choose(given, options)
+        keys = _choose_keys(settings, check_keys(keys, None))
+        with settings.naming_sources():
+            here = _connect(settings, keys, registry) if settings.endpoints else _open(settings, keys, registry)
+    if settings.is_alone:
+        setting_warnings.log(setting_warnings.alone_by_accident(given))
+        if endpoints and "data_dir" in settings.sources:
+            setting_warnings.log(setting_warnings.overridden_endpoints(settings.sources["data_dir"]))
     shutdown.exit_on_sigterm(stop_on_sigterm)
     caller, deployment = caller_of(here), _describe(settings, keys)
     caller.serving.explicit = True
     # Not now, because applications often configure logging after they have imported their coordinator.
     caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
+    caller.at_each_start(_LateVariables(caller.serving, settings, keys).watch)
     _CHOSEN.set(caller, (settings, keys))
     return here
+
+
+@contextmanager
+def _reporting_unprocessed_values(arguments: Mapping[str, object]) -> Iterator[None]:
+    """Report comments and unexpanded variables in the block's ConfigurationError, or else as warnings."""
+    warnings = setting_warnings.unprocessed_values(arguments)
+    try:
+        yield
+    except ConfigurationError as error:
+        if not warnings:
+            raise
+        raise ConfigurationError(" ".join([f"{str(error).removesuffix('.')}.", *warnings])) from None
+    setting_warnings.log(warnings)
+
+
+class _LateVariables:
+    """Warns about variables that were set after `from_env` had read them, typically by load_dotenv()."""
+
+    def __init__(self, serving: Serving, settings: Settings, keys: Keys | None) -> None:
+        self._serving = serving
+        self._is_alone = settings.is_alone
+        self._in_effect = _as_variables(settings, keys)
+        self._seen = {name: variables.text(name) for name in variables.DEPLOYMENT}
+
+    def watch(self, loop: Loop) -> None:
+        if self._serving.always:  # `coord.testing.in_memory` has replaced the deployment
+            return
+        self._check(loop.name, variables.DEPLOYMENT)
+        if self._is_alone:  # the first use may also precede load_dotenv()
+            loop.periodic_tasks.append(partial(self._check, loop.name, setting_warnings.LINKS))
+
+    def _check(self, process: str, names: Iterable[str]) -> None:
+        late = []
+        for name in names:
+            value = variables.text(name)
+            if value not in (None, self._seen[name], self._in_effect.get(variables.name_of(name))):
+                self._seen[name] = value
+                late.append(variables.name_of(name))
+        if late:
+            _log.warning(
+                "%s: ignoring %s, set after from_env() had read the environment. %s Load the variables, for example "
+                "with load_dotenv(), before importing the module that creates the coordinator.",
+                process,
+                ", ".join(late),
+                setting_warnings.ALONE if self._is_alone else "The earlier settings still apply.",
+            )
 
 
 def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
@@ -270,6 +324,17 @@ def command_variables(here: HasCaller) -> dict[str, str]:
         backend = backend_of(cast(Coordinator, getattr(here, "sync", here)))
         return {"COORD_DATA_DIR": str(backend.config.data_dir)} if isinstance(backend, SharedBackend) else {}
     settings, keys = chosen
+    if keys is not None and not settings.key and settings.endpoints:
+        _, listed, allowed = keys.to_row()
+        if listed is not None and allowed is None:
+            raise ConfigurationError(
+                "The coord command cannot use keys= with members= or clients=. List the public keys in a file, and "
+                "set COORD_ALLOWED."
+            )
+    return _as_variables(settings, keys)
+
+
+def _as_variables(settings: Settings, keys: Keys | None) -> dict[str, str]:
     names = ("endpoints",) if settings.endpoints else (*_MEMBERSHIP, "data_dir", "metrics", "insecure")
     values = {name: getattr(settings, name) for name in (*names, "group", "name")}
     values["options"] = " ".join(
@@ -278,10 +343,5 @@ def command_variables(here: HasCaller) -> dict[str, str]:
         if (value := getattr(settings.options, field.name)) != field.default
     )
     if keys is not None and not settings.key:
-        values["secret"], listed, values["allowed"] = keys.to_row()
-        if listed is not None and values["allowed"] is None and settings.endpoints:
-            raise ConfigurationError(
-                "The coord command cannot use keys= with members= or clients=. List the public keys in a file, and "
-                "set COORD_ALLOWED."
-            )
+        values["secret"], _, values["allowed"] = keys.to_row()
     return {variables.name_of(name): _as_text(value) for name, value in values.items() if value}

@@ -12,7 +12,7 @@ from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, bounded_timeout
-from coord._platform import shutdown
+from coord._platform import setting_warnings, shutdown
 from coord._platform.callbacks import check_sync
 from coord._platform.strings import plain
 from coord.client import Client
@@ -86,6 +86,8 @@ def open(
     Raises the same errors as `Node`, and Unavailable if no process on this host serves the member within `timeout`
     seconds.
     """
+    if not (peers or seeds or join):
+        setting_warnings.log(setting_warnings.ignored_by_open())
     opened = Opened(
         name,
         data_dir=data_dir,

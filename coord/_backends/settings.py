@@ -76,6 +76,11 @@ class Settings:
         return None if found is None else found[0]
 
     @property
+    def is_alone(self) -> bool:
+        """Whether no setting leads to another machine."""
+        return not (self.endpoints or self.peers or self.seeds or self.join)
+
+    @property
     def is_etcd(self) -> bool:
         return self.store == "etcd"
 

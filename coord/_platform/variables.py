@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import difflib
 import os
 from collections.abc import Mapping
 
@@ -20,11 +19,11 @@ TEXTS = (
 )
 SWITCHES = ("insecure", "join", "leave_on_stop")
 COUNTS = ("expect", "voters")
+#: The variables that `from_env` reads once.
+DEPLOYMENT = (*TEXTS, *SWITCHES, *COUNTS, "peers", "options", "config", "endpoints", "secret")
 #: Every variable that coord reads, without the prefix and in lower case.
-NAMES = (*TEXTS, *SWITCHES, *COUNTS, "peers", "options", "config", "endpoints", "secret", "serve", "single_machine")
+NAMES = (*DEPLOYMENT, "serve", "single_machine")
 BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
-#: The `difflib` ratio from which an unknown name counts as a misspelling. Two swapped letters in "peers" give 0.8.
-_SIMILAR = 0.8
 
 
 def name_of(setting: str) -> str:
@@ -66,16 +65,3 @@ def serve_setting(default: bool | None = None) -> bool | None:
     if value.lower() not in (*BOOLEANS, "auto"):
         raise ConfigurationError(f"COORD_SERVE={value!r} is invalid. Set it to 1, 0 or auto.")
     return BOOLEANS.get(value.lower())
-
-
-def misspellings(environment: Mapping[str, str] = os.environ) -> list[str]:
-    """Return a warning for each variable that coord ignores, but whose name resembles that of an unset variable.
-
-    Other unknown names are normal. Kubernetes sets COORD_PORT for a Service named coord, for example.
-    """
-    warnings = []
-    for name in sorted(name for name in environment if name.upper().startswith(PREFIX) and variable(name, environment)):
-        for setting in difflib.get_close_matches(name[len(PREFIX) :].lower(), NAMES, 1, _SIMILAR):
-            if text(setting, environment) is None:
-                warnings.append(f"The environment variable {name} has no effect. Did you mean {name_of(setting)}?")
-    return warnings

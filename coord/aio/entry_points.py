@@ -11,6 +11,7 @@ from typing import Literal
 import coord.environment
 import coord.node
 from coord._consensus.security.keys import Keys
+from coord._platform import setting_warnings
 from coord._platform.callbacks import check_callable
 from coord.aio.bridge import bridge_of
 from coord.aio.callbacks import block_on
@@ -141,6 +142,8 @@ def open(
     `lazy=True`, the first awaited call also starts the handle. `data_dir` is required. `healthcheck` may be a coroutine
     function.
     """
+    if not (peers or seeds or join):
+        setting_warnings.log(setting_warnings.ignored_by_open())
     opened = Opened(
         name,
         data_dir=data_dir,

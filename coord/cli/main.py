@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import argparse
 import io
 import os
 import sys
 from collections.abc import Sequence
 
 from coord._backends.control.errors import FAILED, USAGE, CommandError, exit_code
+from coord._platform import setting_warnings, variables
 from coord._platform.platforms import check_platform
-from coord._platform.variables import misspellings
 from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.errors import CoordError
 
@@ -61,7 +62,7 @@ def _run(arguments: Sequence[str]) -> int:
         if arguments[0].startswith("-") and not arguments[0].startswith(("-h", "--h", "--v")):
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
-        for warning in misspellings():
+        for warning in _warnings(arguments[0], args):
             complain(warning)
         refuse_on_postgres(arguments[0], args)
         select_seeds_on_spare(args)
@@ -70,6 +71,15 @@ def _run(arguments: Sequence[str]) -> int:
     finally:
         # Flush here rather than at exit, where a broken pipe or a full disk could not be handled.
         sys.stdout.flush()
+
+
+def _warnings(command: str, args: argparse.Namespace) -> list[str]:
+    warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
+    links = (*setting_warnings.LINKS, "config", "control", "join")
+    # Other commands only reach a running member, whose settings may come from the application's code.
+    if command in ("node", "once") and not any(getattr(args, name, None) or variables.text(name) for name in links):
+        warnings += setting_warnings.alone_by_accident({})
+    return warnings
 
 
 if __name__ == "__main__":

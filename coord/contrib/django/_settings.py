@@ -10,6 +10,7 @@ from inspect import signature
 from django.conf import settings
 
 import coord
+from coord._platform import setting_warnings, variables
 from coord.errors import ConfigurationError
 
 
@@ -20,6 +21,7 @@ def from_settings() -> coord.Client:
         raise ConfigurationError(f"settings.COORD is a {type(given).__name__}. Use a dict of arguments for from_env.")
     if unknown := [name for name in given if name not in known]:
         raise ConfigurationError(f"settings.COORD has the unknown key {unknown[0]!r}. Use {', '.join(known)}.")
+    setting_warnings.log(_misplaced(given))
     arguments = dict(given)
     if (base := getattr(settings, "BASE_DIR", None)) is not None:
         arguments.setdefault("data_dir", os.path.join(base, "coord-data"))
@@ -30,3 +32,20 @@ def from_settings() -> coord.Client:
             raise  # it concerns only variables
         hint = "In Django, the arguments are the keys of settings.COORD."
         raise ConfigurationError(f"{str(error).removesuffix('.')}. {hint}") from error
+
+
+def _misplaced(given: Mapping[str, object]) -> list[str]:
+    """Return a warning for each Django setting that is written like one of coord's variables, and is not passed on."""
+    used = [*given.values(), *map(variables.text, variables.NAMES)]
+    warnings = []
+    for name in dir(settings):
+        key = name.removeprefix(variables.PREFIX).lower()
+        is_meant_for_coord = key in signature(coord.from_env).parameters or setting_warnings.names_address(name)
+        if not name.startswith(variables.PREFIX) or not is_meant_for_coord or key in given or variables.text(key):
+            continue
+        if (value := getattr(settings, name)) and value not in used:
+            warnings.append(
+                f"settings.{name} has no effect. coord reads only settings.COORD and environment variables. Move the "
+                'value into that dict, as in COORD = {"endpoints": ...}.'
+            )
+    return warnings

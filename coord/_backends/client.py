@@ -9,6 +9,7 @@ import socket
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Literal, cast
 
@@ -153,6 +154,7 @@ class ClientBackend:
         self._caller.loop = loop
         forks.register(self._caller)
         shutdown.register(self)
+        loop.periodic_tasks.append(shutdown.precede_process_pools)
         deadline, pid = loop.clock() + timeout, os.getpid()
         try:
             loop.start(timeout)
@@ -172,6 +174,9 @@ class ClientBackend:
     def _has_work(self) -> bool:
         # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
         return self._caller.loop is not None and not self._caller.start_pending
+
+    def draining(self) -> AbstractContextManager[Callable[[float], None]]:
+        return finishing.draining(self._caller) if self._has_work else nullcontext(lambda timeout: None)
 
     def begin_finishing(self) -> None:
         if self._has_work:

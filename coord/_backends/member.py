@@ -7,7 +7,7 @@ import random
 import time
 import weakref
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -137,6 +137,7 @@ class MemberBackend:
         forks.register(self._caller)
         forks.register(self)
         shutdown.register(self)
+        loop.periodic_tasks.append(shutdown.precede_process_pools)
         try:
             startups.check()
             loop.start(timeout)
@@ -177,6 +178,9 @@ class MemberBackend:
             )
         if directory and isinstance(directory.files, OsFiles) and not self._seeds:
             warn_about_container(self.name, self._real_data_dir())
+
+    def draining(self) -> AbstractContextManager[Callable[[float], None]]:
+        return finishing.draining(self._caller) if self._caller.loop is not None else nullcontext(lambda timeout: None)
 
     def begin_finishing(self) -> None:
         if self._caller.loop is not None:

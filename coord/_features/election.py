@@ -518,8 +518,21 @@ def is_campaigning(election: Election) -> bool:
     return election._candidate.wanted
 
 
-def begin_close_all(caller: Caller) -> list[tuple[Candidate, Term | None]]:
-    """Close the candidates without waiting for its work. Returns the candidates with their terms."""
+def begin_close_all(caller: Caller, *, keep_idle: bool) -> list[tuple[Candidate, Term | None]]:
+    """Close the candidates without waiting for their work. Returns the closed candidates with their terms."""
     with registering.lock:
-        elections = [election for handles in ELECTIONS.get(caller).values() for election in handles]
-    return [election._begin_close() for election in elections if isinstance(election, Election)]
+        elections = [each for handles in ELECTIONS.get(caller).values() for each in handles]
+    return [
+        each._begin_close()
+        for each in elections
+        if isinstance(each, Election) and not (keep_idle and _is_idle(each._candidate))
+    ]
+
+
+def _is_idle(candidate: Candidate) -> bool:
+    """Return whether the candidate runs no work, and has no hook left to call in its current or coming term."""
+    with candidate.condition:
+        if candidate.occupied or candidate.revoked_hooks:
+            return False
+        term = candidate.term
+        return not term.tasks if term is not None and term.elected else not candidate.elected_hooks

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 
 from coord._consensus.wire.job_summary import LOCK
 from coord._features.calls.caller import Caller, CallerVar
@@ -12,7 +15,7 @@ from coord._features.election_term import Term
 from coord._features.jobs.timer import TIMER
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS, STOP_SECONDS
+from coord._platform.shutdown import STOP_SECONDS, grace_seconds
 
 _log = Log("coord.jobs")
 
@@ -20,17 +23,56 @@ _log = Log("coord.jobs")
 _CLOSE_SECONDS = 1.0
 #: The candidates that were closed for the stop, each with its term.
 _CLOSING: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
+#: Whether `begin_finishing` has been called, after which runs are rejected permanently.
+_IS_FINISHING: CallerVar[bool] = CallerVar(bool, per_run=True)
+
+
+@contextmanager
+def draining(caller: Caller) -> Iterator[Callable[[float], None]]:
+    """End the background work for an exit. Yields a function that waits for the work, given a timeout in seconds.
+
+    Exit handlers may still use the coordinator. New runs are therefore rejected only until the block ends, and
+    candidates without work stay open.
+    """
+    jobs = caller.jobs
+    try:
+        _signal_work(caller, keep_idle=True)
+        yield partial(_await_drained, caller)
+    finally:
+        with jobs.condition:
+            jobs.stopping = _IS_FINISHING.get(caller)
+
+
+def _await_drained(caller: Caller, timeout: float) -> None:
+    if caller.jobs.timed_out:
+        return
+    loop = caller.running_loop()
+    _await_work(caller, loop.clock() + timeout)
+    if names := _awaited_jobs(caller):
+        _log.warning(
+            "%s: these jobs delayed the exit by %g s, and are still running: %s. Exit handlers run only after this "
+            "wait, and after all tasks of executors have ended. To end a job sooner, signal it before the main "
+            "thread ends.",
+            loop.name,
+            round(timeout, 1),
+            names,
+        )
 
 
 def begin_finishing(caller: Caller) -> None:
     """Set `stopping` for all leader hooks and shard functions, and reject new runs. Idempotent, and does not block."""
+    _IS_FINISHING.set(caller, True)
+    _signal_work(caller, keep_idle=False)
+
+
+def _signal_work(caller: Caller, *, keep_idle: bool) -> None:
     with caller.jobs.condition:
         caller.jobs.stopping = True
     if (timer := TIMER.get(caller)) is not None:
         timer.begin_close()
     for worker in WORKERS.get(caller)[:]:
         worker.begin_close()
-    _CLOSING.get(caller).extend(begin_close_all(caller))
+    _CLOSING.get(caller).extend(begin_close_all(caller, keep_idle=keep_idle))
 
 
 def finish(caller: Caller, timeout: float) -> bool:
@@ -39,29 +81,48 @@ def finish(caller: Caller, timeout: float) -> bool:
     Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
     lock must then be kept. Once a wait has timed out, later calls return False immediately.
     """
-    loop, jobs, closing = caller.running_loop(), caller.jobs, _CLOSING.get(caller)
+    loop = caller.running_loop()
+    jobs = caller.jobs
     if jobs.timed_out:
         return False
-    deadline, finished = loop.clock() + timeout, True
+    deadline = loop.clock() + timeout
     begin_finishing(caller)
-    for candidate, term in dict(closing).items():
+    finished = _await_work(caller, deadline)
+    if not finished and (names := _awaited_jobs(caller)):
+        _log.error(
+            "%s is stopping, but these jobs did not finish within %g s and may run again elsewhere: %s. To "
+            "wait longer, call stop(timeout=...).",
+            loop.name,
+            round(timeout, 1),
+            names,
+        )
+    if (timer := TIMER.get(caller)) is not None:
+        timer.await_withdrawals(deadline)
+    jobs.timed_out = not finished and loop.clock() >= deadline
+    return finished
+
+
+def _await_work(caller: Caller, deadline: float) -> bool:
+    loop = caller.running_loop()
+    jobs = caller.jobs
+    finished = True
+    for candidate, term in dict(_CLOSING.get(caller)).items():
         finished &= candidate.has_stopped(term, deadline - loop.clock())
     for worker in WORKERS.get(caller)[:]:
         finished &= worker.wait_stopped(deadline)
     with jobs.condition:
         if jobs.threads and threading.get_ident() not in jobs.threads.values():
             loop.wait_for(jobs.condition, lambda: not jobs.threads, max(0.0, deadline - loop.clock()))
-            if names := sorted(lock.removeprefix(LOCK) for lock, _ in jobs.executing):
-                _log.error(
-                    "%s is stopping, but these jobs did not finish within %g s and may run again elsewhere: %s. To "
-                    "wait longer, call stop(timeout=...).",
-                    *(loop.name, round(timeout, 1), ", ".join(names)),
-                )
-        finished &= not jobs.threads
-    if (timer := TIMER.get(caller)) is not None:
-        timer.await_withdrawals(deadline)
-    jobs.timed_out = not finished and loop.clock() >= deadline
-    return finished
+        return finished and not jobs.threads
+
+
+def _awaited_jobs(caller: Caller) -> str:
+    """Return the names of the running jobs, or "" if this thread runs a job and so has not waited."""
+    jobs = caller.jobs
+    with jobs.condition:
+        if threading.get_ident() in jobs.threads.values():
+            return ""
+        return ", ".join(sorted(lock.removeprefix(LOCK) for lock, _ in jobs.executing))
 
 
 def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float) -> tuple[bool, float]:
@@ -71,6 +132,6 @@ def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float)
     """
     clock = caller.running_loop().clock
     started = clock()
-    finished = finish(caller, FINISH_SECONDS if timeout is None else timeout)
+    finished = finish(caller, grace_seconds() if timeout is None else timeout)
     total, least = (close_seconds, STOP_SECONDS) if timeout is None else (timeout, min(timeout, _CLOSE_SECONDS))
     return finished, max(least, started + total - clock())

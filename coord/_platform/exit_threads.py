@@ -1,22 +1,22 @@
-"""Runs the exit handlers once the application has ended, before `concurrent.futures` starts to refuse work.
+"""The parts of Python's exit that have no public API. Each function has a fallback for a Python that differs.
 
 Python runs the exit hooks of `threading`, which close all executors, then waits for non-daemon threads, and only then
-runs `atexit`. It has no public hook for the first step.
+runs `atexit`.
+
+Do not import `multiprocessing.util` or `concurrent.futures.process` here. The import registers the exit handler that
+waits for child processes, and so changes its order among the application's handlers.
 """
 
 from __future__ import annotations
 
-import atexit
 import sys
 import threading
 import time
 from collections.abc import Callable
 
-# Both modules register their hooks on import, and hooks run in reverse order. An import during the exit would fail.
-from concurrent.futures import process as process_pools
+# This module registers its hook on import, and hooks run in reverse order. An import during the exit would fail.
 from concurrent.futures import thread as thread_pools
 from contextlib import suppress
-from multiprocessing import util
 from typing import Any
 
 from coord._platform.clock import clock
@@ -25,33 +25,39 @@ from coord._platform.clock import clock
 _BUSY_SECONDS = 3.0
 _POLL_SECONDS = 0.02
 
-_has_run_handlers = False
-
-
-def is_exiting() -> bool:
-    """Return whether the main thread has ended, or is running the exit handlers."""
-    return _has_run_handlers or not threading.main_thread().is_alive()
-
 
 def before_executors_close(hook: Callable[[], None]) -> None:
     """Call `hook` when the main thread has ended, while executors still accept work. Forked children inherit it."""
-    with suppress(RuntimeError, AttributeError):  # the exit has already started, or Python has no such hooks
+    with suppress(Exception):  # the exit has already started, or Python has no such hooks
         threading._register_atexit(hook)  # type: ignore[attr-defined]
 
 
-def run_exit_handlers() -> bool:
-    """Run and unregister the `atexit` handlers, before executors close. Return False if that is not safe yet."""
-    global _has_run_handlers
-    # Before Python 3.13, a child of `multiprocessing` has its parent's handlers, and starts its own exit earlier.
-    if util.is_exiting() or not has_application_ended():
+def has_process_pools() -> bool:
+    """Return whether the application has imported `ProcessPoolExecutor`, whose module has then registered its hook."""
+    return hasattr(sys.modules.get("concurrent.futures.process"), "ProcessPoolExecutor")
+
+
+def at_multiprocessing_exit(hook: Callable[[], None], priority: int) -> bool:
+    """Make the exit of `multiprocessing` call `hook`. Return False if that is not possible.
+
+    priority: higher priorities run first, and negative ones after the child processes have ended.
+    """
+    with suppress(Exception):
+        if not (util := sys.modules["multiprocessing.util"]).is_exiting():
+            util.Finalize(None, hook, exitpriority=priority)
+            return True
+    return False
+
+
+def has_children() -> bool:
+    """Return whether the exit of `multiprocessing` will wait for a child process."""
+    if (multiprocessing := sys.modules.get("multiprocessing")) is None:
         return False
-    # This handler waits for all children, and those of a process pool end only when it closes.
-    join_children = util._exit_function  # type: ignore[attr-defined]
-    atexit.unregister(join_children)
-    _has_run_handlers = True
-    atexit._run_exitfuncs()
-    atexit.register(join_children)
-    return True
+    try:
+        alive = [child for child in multiprocessing.active_children() if child.is_alive()]
+    except (AssertionError, ValueError):  # inherited through `os.fork`, or closed by another thread
+        return False
+    return not all(child.daemon for child in alive)
 
 
 def application_threads() -> list[threading.Thread]:
@@ -79,10 +85,12 @@ def has_application_ended() -> bool:
 
 
 def _is_idle_executor(thread: Any) -> bool | None:
-    """Return whether an executor's thread has no work, or None if `thread` does not belong to an executor."""
-    if thread in process_pools._threads_wakeups:
-        return not thread.pending_work_items
-    if (tasks := thread_pools._threads_queues.get(thread)) is None:
-        return None
-    frame = sys._current_frames().get(thread.ident)
-    return frame is not None and frame.f_globals is vars(thread_pools) and tasks.empty()
+    """Return whether an executor's thread has no work, or None if `thread` is not known to belong to an executor."""
+    with suppress(Exception):
+        if thread in sys.modules["concurrent.futures.process"]._threads_wakeups:
+            return not thread.pending_work_items
+    with suppress(Exception):
+        tasks = thread_pools._threads_queues[thread]
+        frame = sys._current_frames().get(thread.ident)
+        return frame is not None and frame.f_globals is vars(thread_pools) and tasks.empty()
+    return None

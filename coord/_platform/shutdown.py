@@ -3,8 +3,10 @@
 Other processes then need not wait for their sessions to expire. Nothing runs if the process is killed or terminated by
 an unhandled signal. SIGTERM is handled only if the application opts in.
 
-The work may need executors, which Python closes before it runs `atexit`. All exit handlers therefore run a step early,
-in their usual order, because those of the application may use coord or tell its work to end.
+An exit has two steps, which share one grace period:
+
+1. Drain: end the background work, before Python closes executors and runs the application's exit handlers.
+2. Stop: release the locks and close, in an ordinary exit handler, but not while Python waits for a child process.
 """
 
 from __future__ import annotations
@@ -14,25 +16,37 @@ import os
 import signal
 import sys
 import threading
+import weakref
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
 from typing import Protocol
 
 from coord._platform import exit_threads
 from coord._platform.clock import clock
-from coord._platform.forks import WeakOrderedSet
+from coord._platform.forks import WeakOrderedSet, is_multiprocessing_child
+from coord._platform.logs import Log
 from coord.errors import ConfigurationError
+
+_log = Log("coord.host")
 
 #: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
 #: 30 s that gunicorn and Kubernetes allow by default.
 FINISH_SECONDS = 20.0
+#: Seconds that work still gets once the grace period is over, because an exit handler may have just told it to stop.
+_LAST_SECONDS = 2.0
 #: Seconds that `stop` without a timeout may then take to close, and that an exit may take for all objects combined.
 STOP_SECONDS, _EXIT_SECONDS = 5.0, 2.0
 #: If a member has to leave an elastic group, closing may last until this many seconds after the start of the stop.
 LEAVE_SECONDS = 20.0
 #: Above the priority of all finalizers of `multiprocessing` itself, because the work may need its queues and pools.
-_FINALIZER_PRIORITY = 100
+_BEFORE_FINALIZERS = 100
+_AFTER_CHILDREN = -1
 
 
 class Stoppable(Protocol):
+    def draining(self) -> AbstractContextManager[Callable[[float], None]]:
+        """Tell the background work to stop. Yields a function that waits for it. The object stays usable."""
+
     def begin_finishing(self) -> None:
         """Tell the running work to stop, without blocking."""
 
@@ -47,18 +61,23 @@ _started: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 #: The process that registered the hook. A forked child inherits the hook, and must not stop its parent's objects.
 _pid = 0
+_has_main_ended = False
+_precedes_process_pools = False
+#: When the exit started to wait for the work.
+_grace_started: float | None = None
 
 
 def register(obj: Stoppable, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
-    global _pid
+    global _pid, _has_main_ended, _grace_started
     if _pid != os.getpid():
         if not _pid:
-            exit_threads.before_executors_close(_exit_early)
-            atexit.register(_stop_all)
+            _hook_into_exit()
         _pid = os.getpid()
+        _has_main_ended = False
+        _grace_started = None
         _started.clear()
         _leaving.clear()
         _hook_into_child_exit()
@@ -69,6 +88,26 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
 def unregister(obj: Stoppable) -> None:
     _started.discard(obj)
     _leaving.discard(obj)
+
+
+def is_exiting() -> bool:
+    """Return whether the main thread has reached the end of the program."""
+    return _has_main_ended or not threading.main_thread().is_alive()
+
+
+def grace_seconds() -> float:
+    """Return how long a stop without a timeout may wait for the work, given how long the exit has already waited."""
+    if _grace_started is None:
+        return FINISH_SECONDS
+    return max(_LAST_SECONDS, _grace_started + FINISH_SECONDS - clock())
+
+
+def precede_process_pools() -> None:
+    """Register the hook again if process pools have been imported, because the newest hook runs first."""
+    global _precedes_process_pools
+    if _pid and not _precedes_process_pools and exit_threads.has_process_pools():
+        exit_threads.before_executors_close(_on_main_ended)
+        _precedes_process_pools = True
 
 
 def exit_on_sigterm(wanted: bool) -> None:
@@ -98,10 +137,20 @@ def _exit(number: int, frame: object) -> None:
     sys.exit(128 + number)
 
 
+def _hook_into_exit() -> None:
+    exit_threads.before_executors_close(_on_main_ended)
+    atexit.register(_stop_after_children)
+    # The first finalizer registers the handler that deletes each `TemporaryDirectory`. That handler must run after the
+    # last job has ended, even if the job started after the drain.
+    weakref.finalize(_started, bool).detach()
+    atexit.register(_finish_before_finalizers)
+
+
 def _hook_into_child_exit() -> None:
     """Cover the children of `multiprocessing` and Celery, which end with `os._exit` and so skip `atexit`."""
-    if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing.process"].parent_process():
-        util.Finalize(None, _stop_after_threads, exitpriority=_FINALIZER_PRIORITY)
+    if is_multiprocessing_child():
+        exit_threads.at_multiprocessing_exit(_on_main_ended, _BEFORE_FINALIZERS)
+        exit_threads.at_multiprocessing_exit(_stop_after_threads, _AFTER_CHILDREN)
     if signals := sys.modules.get("celery.signals"):
         signals.worker_process_shutdown.connect(_stop_all, weak=False)
 
@@ -114,27 +163,74 @@ def _stop_after_threads() -> None:
             threads[0].join()
         _stop_all()
 
-    if not exit_threads.has_application_ended():
+    if _running() and not exit_threads.has_application_ended():
         # Not on this thread: an executor's threads end only after the finalizers have returned.
         threading.Thread(target=wait_and_stop, name="coord-exit", daemon=False).start()
     else:
         _stop_all()
 
 
-def _exit_early() -> None:
-    """Run the exit handlers now, unless threads of the application continue and may rely on the work."""
-    if _pid == os.getpid() and (_started.all() or _leaving.all()) and exit_threads.run_exit_handlers():
-        _stop_all()  # since Python 3.13, a child of `multiprocessing` does not inherit this handler
+def _running() -> list[Stoppable]:
+    return _started.all() + _leaving.all() if _pid == os.getpid() else []
+
+
+def _on_main_ended() -> None:
+    """Drain now, unless threads of the application continue and may rely on the work."""
+    global _has_main_ended, _grace_started
+    if _has_main_ended:
+        return
+    _has_main_ended = True
+    try:
+        if _running() and exit_threads.has_application_ended():
+            _drain()
+        else:
+            atexit.register(_drain)  # the newest handler runs first, once those threads have ended
+    except BaseException as error:
+        # Usually Ctrl-C. If this hook raised, Python would neither close executors nor wait for threads.
+        _grace_started = clock() - FINISH_SECONDS
+        _log.warning("The exit stopped waiting for running work, because of %r.", error)
+
+
+def _drain() -> None:
+    global _grace_started
+    if _grace_started is not None:
+        return
+    _grace_started = clock()
+    with ExitStack() as stack:
+        for wait in [stack.enter_context(obj.draining()) for obj in _running()]:
+            wait(max(0.0, _grace_started + FINISH_SECONDS - clock()))
+
+
+def _finish_before_finalizers() -> None:
+    if exit_threads.has_children():
+        _drain()  # finishing would also give up a leadership that a child may rely on
+    else:
+        _finish_all()
+
+
+def _finish_all() -> float:
+    """Finish all work. Returns when the grace period started."""
+    global _grace_started
+    deadline = clock() + grace_seconds()
+    if _grace_started is None:
+        _grace_started = clock()
+    for obj in _running():
+        obj.begin_finishing()
+    for obj in _running():
+        obj.finish(max(0.0, deadline - clock()))
+    return _grace_started
+
+
+def _stop_after_children() -> None:
+    """Stop all objects. A child process may work under their locks, and the handler that joins it may run later."""
+    if not (exit_threads.has_children() and exit_threads.at_multiprocessing_exit(_stop_all, _AFTER_CHILDREN)):
+        _stop_all()
 
 
 def _stop_all(**signal_arguments: object) -> None:
-    if _pid != os.getpid():
+    if not _running():
         return
-    started, everything = clock(), _started.all() + _leaving.all()
-    for obj in everything:
-        obj.begin_finishing()
-    for obj in everything:
-        obj.finish(max(0.0, started + FINISH_SECONDS - clock()))
+    started = _finish_all()
     now = clock()
     for objects, deadline in (
         (_started, now + _EXIT_SECONDS),

@@ -12,8 +12,8 @@ from typing import Any
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
-from coord._platform.exit_threads import is_exiting
 from coord._platform.logs import Log
+from coord._platform.shutdown import is_exiting
 from coord._platform.threads import awaited
 from coord.transports.poller import Poller
 

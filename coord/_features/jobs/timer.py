@@ -81,6 +81,7 @@ class Timer:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
         self._caller, self._loop, self._jobs, self._serving = caller, loop, caller.jobs, caller.serving
         self._entries: dict[str, Turn] = {}
+        self._is_closed = False
         #: By name, when each idle schedule must be planned again; and the earliest of those times, or less.
         self._wake: dict[str, float] = {}
         self._wake_min = math.inf
@@ -132,14 +133,15 @@ class Timer:
 
     @property
     def _stopping(self) -> bool:
-        return self._jobs.stopping or not self._loop.running
+        return self._is_closed or self._jobs.stopping or not self._loop.running
 
     def unserved(self) -> list[str]:
         served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)
         return [f"schedule {name!r}" for name in self._entries.copy() if name not in served]
 
     def begin_close(self) -> None:
-        """Withdraw this process from the roster, so that no run waits for it. Never blocks."""
+        """Start no more runs, and withdraw this process from the roster, so that no run waits for it. Never blocks."""
+        self._is_closed = True
         if self._loop.running:
             self._loop.post(self.serving_changed)
 

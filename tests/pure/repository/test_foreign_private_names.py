@@ -36,8 +36,6 @@ LISTED = {
     "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of", "_rused": "_has_lent"},
     "coord/_platform/exit_threads.py": {
         "_register_atexit": "before_executors_close",
-        "_exit_function": "run_exit_handlers",
-        "_run_exitfuncs": "run_exit_handlers",
         "_threads_wakeups": "_is_idle_executor",
         "_threads_queues": "_is_idle_executor",
     },

@@ -22,8 +22,6 @@ def test_executors():
     is_idle, release = exit_threads._is_idle_executor, threading.Event()
     with relies_on("threading._register_atexit", exit_threads.before_executors_close):
         assert callable(threading._register_atexit)
-    with relies_on("atexit._run_exitfuncs and multiprocessing.util._exit_function", exit_threads.run_exit_handlers):
-        assert callable(exit_threads.atexit._run_exitfuncs) and callable(exit_threads.util._exit_function)
     with relies_on("_threads_queues and _threads_wakeups", is_idle), ThreadPoolExecutor(1) as pool:
         worker = pool.submit(threading.current_thread).result()
         until(lambda: is_idle(worker))

@@ -1,4 +1,4 @@
-"""Work that finishes during the exit can use executors, and the rest of the application can still use coord."""
+"""At exit, work finishes first and can use executors. The rest of the exit keeps its order, and can use coord."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from support.waiting import LONG_WAIT
 
 BEGIN = """
-import asyncio, atexit, multiprocessing, sys, threading, time
+import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord
 from coord._platform import exit_threads, shutdown
 shutdown.FINISH_SECONDS = 100.0
@@ -28,7 +28,7 @@ POOLS = """
 def main():
     global here, shared
     here = connect()
-    from concurrent.futures import ThreadPoolExecutor
+    from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
     shared = ThreadPoolExecutor(2)
     shared.submit(int).result()
 
@@ -39,23 +39,38 @@ def main():
             found = [pool.submit(abs, -1).result(), shared.submit(abs, -2).result()]
         found.append(asyncio.run(asyncio.to_thread(abs, -3)))
         if not multiprocessing.parent_process():
-            from concurrent.futures import ProcessPoolExecutor
             with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
                 assert pool.submit(abs, -4).result() == 4
         print(*found, flush=True)
 
     started.wait()
 """
+FILES = """
+def main():
+    global here
+    here = connect()
+
+    @here.schedule("backup", "@yearly", immediately=True)
+    def backup():
+        with tempfile.TemporaryDirectory() as directory:
+            wait_for_exit(here)
+            print("kept" if os.path.isdir(directory) else "deleted", flush=True)
+
+    started.wait()
+"""
+IN_CHILD = "child = multiprocessing.get_context('fork').Process(target=main); child.start(); child.join()"
+slow = pytest.mark.slow
 #: Python 3.12.0 to 3.12.2 start no thread once the main thread has ended.
 needs_threads_at_exit = pytest.mark.skipif(
     (3, 12) <= sys.version_info < (3, 12, 3), reason="platform: this Python starts no threads during its exit"
 )
 
 
-def output(tmp_path, program):
+def output(tmp_path, program, *, is_interrupted=False):
     command = [sys.executable, "-c", BEGIN + program, str(tmp_path / "data")]
     done = subprocess.run(command, capture_output=True, text=True, timeout=LONG_WAIT, check=False)
     assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+    assert ("stopped waiting" in done.stderr) == is_interrupted, done.stderr
     return done.stdout.strip()
 
 
@@ -64,7 +79,7 @@ def output(tmp_path, program):
     "start",
     [
         "main()",
-        "child = multiprocessing.get_context('fork').Process(target=main); child.start(); child.join()",
+        IN_CHILD,
         "from concurrent.futures import ProcessPoolExecutor\n"
         "idle = ProcessPoolExecutor(1, multiprocessing.get_context('spawn')); idle.submit(int).result(); main()",
         "exit_threads._BUSY_SECONDS = 100; main(); shared.submit(time.sleep, 0.5)",
@@ -129,14 +144,175 @@ atexit.register(lambda: print(here.once("last", key="k")(lambda: "ran")(), as_le
     assert output(tmp_path, program) == "ran led"
 
 
-def test_an_exit_handler_of_the_application_can_end_a_run(tmp_path):
+def test_an_exit_handler_can_end_a_run_after_the_grace_period(tmp_path):
     program = """
-here, stop = connect(), threading.Event()
-here.schedule("export", 1)(lambda: (started.set(), print(stop.wait(60))))
-atexit.register(lambda: (print(here._caller.jobs.stopping), stop.set()))
+shutdown.FINISH_SECONDS = 0.1
+shutdown._LAST_SECONDS = 100
+here = connect()
+stop = threading.Event()
+
+@here.schedule("export", "@yearly", immediately=True)
+def export():
+    with tempfile.TemporaryDirectory() as directory:
+        started.set()
+        stop.wait()
+        wait_for_exit(here)
+        print(os.path.isdir(directory))
+
+atexit.register(stop.set)
 started.wait()
 """
-    assert output(tmp_path, program).split()[:2] == ["False", "True"]
+    assert output(tmp_path, program) == "True"
+
+
+@pytest.mark.parametrize(
+    ("ending", "long_waits"),
+    [
+        ("atexit.register(here.stop)", 1),
+        pytest.param("", 1, marks=slow),
+        pytest.param("here.stop(0.1)", 0, marks=slow),
+        pytest.param("finishing.finish(here._caller, 0.1)", 0, marks=slow),
+    ],
+)
+def test_a_stuck_run_gets_at_most_one_grace_period(tmp_path, ending, long_waits):
+    program = """
+from coord._features import finishing
+shutdown._LAST_SECONDS = 0.1
+await_work = finishing._await_work
+clock = shutdown.clock
+
+def skip_long_waits(caller, deadline):
+    if deadline < clock() + 10:
+        return await_work(caller, deadline)
+    print("waited")
+    shutdown.clock = lambda: clock() + 100
+    return False
+
+finishing._await_work = skip_long_waits
+here = connect()
+here.schedule("export", "@yearly", immediately=True)(lambda: (started.set(), time.sleep(1000)))
+started.wait()
+"""
+    assert output(tmp_path, program + ending).count("waited") == long_waits
+
+
+def test_work_ends_before_the_exit_handlers_and_does_not_resume(tmp_path):
+    program = """
+from coord._features.jobs.timer import TIMER
+main()
+atexit.register(lambda: print(threading.main_thread().is_alive(), TIMER.get(here._caller).may_run))
+"""
+    assert output(tmp_path, FILES + program).split() == ["kept", "False", "False"]
+
+
+def test_work_ends_before_the_exit_handlers_if_a_thread_outlives_the_main_thread(tmp_path):
+    program = "main(); atexit.register(print, 'handler'); threading.Thread(target=threading.main_thread().join).start()"
+    assert output(tmp_path, FILES + program).split() == ["kept", "handler"]
+
+
+@pytest.mark.parametrize(
+    "start", ["main()", "import multiprocessing.util; main()", pytest.param(IN_CHILD, marks=slow, id="in a child")]
+)
+def test_locks_and_leaderships_outlast_child_processes(tmp_path, start):
+    program = """
+def main():
+    global here
+    was_imported = "multiprocessing.util" in sys.modules
+    here = connect()
+    assert was_imported == ("multiprocessing.util" in sys.modules)
+    hold = here.lock("import").acquire()
+    as_leader = here.leader_only("reports")(lambda: "led")
+    while not as_leader():
+        time.sleep(0.01)
+    reader, writer = os.pipe()
+
+    class Child(multiprocessing.get_context("fork").Process):
+        def join(self):
+            print(hold.held(), as_leader())
+            os.write(writer, b"x")
+            super().join()
+
+    Child(target=lambda: (os.close(writer), os.read(reader, 1))).start()
+    stop = here._backend.stop
+    here._backend.stop = lambda timeout: (stop(timeout), print(hold.held(), flush=True))
+
+assert "multiprocessing.util" not in sys.modules
+"""
+    assert output(tmp_path, program + start).split() == ["True", "led", "False"]
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "del threading._register_atexit; main()",
+        "exit_threads.thread_pools = None; main(); pool = idle(futures.ThreadPoolExecutor)",
+        pytest.param("del sys._current_frames; main(); pool = idle(futures.ThreadPoolExecutor)", marks=slow),
+        pytest.param(
+            "pool = idle(futures.ProcessPoolExecutor); main(); hide(futures.process, '_threads_wakeups')", marks=slow
+        ),
+        pytest.param(f"from multiprocessing import util, popen_fork; hide(util, 'Finalize'); {IN_CHILD}", marks=slow),
+    ],
+    ids=["_register_atexit", "_threads_queues", "_current_frames", "_threads_wakeups", "Finalize"],
+)
+def test_a_run_finishes_without_a_private_name(tmp_path, program):
+    helpers = """
+import types
+from concurrent import futures
+
+def idle(kind):
+    pool = kind(1)
+    pool.submit(int).result()
+    return pool
+
+def hide(module, name):  # the standard library keeps the original module
+    sys.modules[module.__name__] = copy = types.ModuleType(module.__name__)
+    vars(copy).update(vars(module))
+    delattr(copy, name)
+"""
+    assert output(tmp_path, FILES + helpers + program) == "kept"
+
+
+def test_an_interrupted_wait_leaves_the_rest_of_the_exit_intact(tmp_path):
+    program = """
+import signal
+from concurrent.futures import ThreadPoolExecutor
+signal.signal(signal.SIGINT, signal.default_int_handler)
+shutdown._LAST_SECONDS = 0.1
+here = connect()
+pool = ThreadPoolExecutor(1)
+worker = pool.submit(threading.current_thread).result()
+
+@here.schedule("export", "@yearly", immediately=True)
+def export():
+    wait_for_exit(here)
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    time.sleep(1000)
+
+atexit.register(lambda: print(worker.is_alive()))
+started.wait()
+"""
+    assert output(tmp_path, program, is_interrupted=True) == "False"
+
+
+@slow
+@needs_threads_at_exit
+def test_an_async_run_can_use_executors_during_the_exit(tmp_path):
+    program = """
+import coord.aio
+here = connect()
+
+async def serve():
+    @coord.aio.Coordinator(here).schedule("export", "@yearly", immediately=True)
+    async def export():
+        await asyncio.to_thread(wait_for_exit, here)
+        print(await asyncio.to_thread(abs, -1))
+
+    await asyncio.sleep(1000)
+
+threading.Thread(target=asyncio.run, args=[serve()], daemon=True).start()
+started.wait()
+"""
+    assert output(tmp_path, program) == "1"
 
 
 def test_a_child_does_not_run_the_exit_handlers_of_its_parent(tmp_path):

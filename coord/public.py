@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from coord._client.watches import Event, Watch
 from coord._consensus.security.keys import Keys
 from coord._features.calls.config_writes import Entry
@@ -12,7 +10,6 @@ from coord._features.config_map import ABSENT, ConfigMap, Transaction
 from coord._features.coordinator import Coordinator
 from coord._features.election import Election
 from coord._features.fencing.guard import FenceGuard
-from coord._features.guesses import OldModule
 from coord._features.hold import Hold
 from coord._features.jobs.once import Job
 from coord._features.jobs.records import JobRun
@@ -160,4 +157,3 @@ __all__ = [
 ]
 
 publish("coord", exported_by(__name__).values())
-sys.modules[__name__].__class__ = OldModule

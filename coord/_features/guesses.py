@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import wraps
 from inspect import signature
-from types import ModuleType
 from typing import Any, NoReturn, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -45,16 +44,6 @@ def package_hint(name: str, coordinator: type) -> str:
     if name in ("config", "session") or (not name.startswith("_") and hasattr(coordinator, name)):
         return f"It belongs to a Coordinator. {_OPEN}, and use `here.{name}`."
     return f"{_OPEN}, and use {_SPELLINGS[name].format(name)}." if name in _SPELLINGS else ""
-
-
-class OldModule(ModuleType):
-    """The class of the module that the old import paths "coord.lock" and "coord.watch" name."""
-
-    def __call__(self, *arguments: object, **keywords: object) -> NoReturn:
-        raise TypeError(
-            f"Locks and watches belong to a Coordinator. {_OPEN}, and use `here.lock(name)` or "
-            "`here.config.watch(prefix)`."
-        )
 
 
 def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
@@ -106,20 +95,6 @@ class _Missing:
 
     def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
         raise _UnsupportedError(self._message)
-
-
-def no_decorator(example: str) -> Callable[[C], C]:
-    """Decorate a class whose instances are mistaken for decorators.
-
-    Use this sparingly. Python consults the class about a call only if `callable` is true for its instances.
-    """
-
-    def decorate(cls: Any) -> Any:
-        cls.__call__ = _Missing(f"This {cls.__name__} is not a decorator, and cannot be called. Use `{example}`.")
-        cls.do_not_call_in_templates = True  # Django would call an instance instead of reading its attributes
-        return cls
-
-    return decorate
 
 
 def only_async_with(cls: C) -> C:

@@ -111,7 +111,6 @@ class LockInfo:
     transactions: tuple[str, ...] = ()
 
 
-@guesses.no_decorator('@here.locked("name")')
 class Lock:
     """A handle on a lock. It can be created before the coordinator starts, and sends no request until `acquire`.
 

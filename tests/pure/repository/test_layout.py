@@ -214,7 +214,7 @@ def test_every_import_is_a_statement() -> None:
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
     # `coord.public` changes its own class only to explain a call of the module.
-    assert found == {"coord._platform.old_paths": {"import_module"}, "coord.public": {"__class__"}}
+    assert found == {"coord._platform.old_paths": {"import_module"}}
 
 
 def test_no_module_reaches_into_another() -> None:

@@ -30,14 +30,12 @@ def here(request):
 @pytest.mark.parametrize(
     ("guess", "error", "hint"),
     [
-        ("coord.lock('x')", TypeError, "here.lock(name)"),
         ("coord.schedule", AttributeError, "here.schedule"),
         ("coord.config", AttributeError, "here.config"),
         ("coord.get", AttributeError, "here.config.get"),
         ("here.get", AttributeError, "here.config.get"),
         ("here.set", AttributeError, "here.config.put"),
         ("here.close", AttributeError, "here.stop()"),
-        ("getattr(here, 'sync', here).lock('x')(print)", TypeError, "@here.locked("),
         ("here.schedule(print)", TypeError, '@here.schedule("name", '),
         ("here.schedule('0 2 * * *')", TypeError, '@here.schedule("name", '),
         ("here.schedule('x', every=60)", TypeError, '@here.schedule("name", '),
@@ -72,9 +70,10 @@ def test_a_django_template_reads_the_attributes_of_a_handle():
     assert subprocess.check_output([sys.executable, "-c", textwrap.dedent(code)], text=True, timeout=MAX_WAIT) == "x\n"
 
 
-def test_hints_make_only_the_synchronous_lock_callable(here):
+def test_hints_make_nothing_callable(here):
     handles = here, here.lock("x"), here.election("x"), here.shards("x", count=1)
-    assert {type(handle) for handle in handles if callable(handle)} <= {coord.Lock}
+    assert not any(map(callable, handles))
+    assert type(coord.lock) is type(coord.watch) is type(sys)
 
 
 def test_hints_do_not_create_attributes(here):

@@ -38,11 +38,14 @@ class PoolFinder:
         """
         try:
             return connect()
-        except loaded_class("psycopg2.pool", "PoolError") as error:
-            if not self._is_unpooled:
+        except Exception as error:
+            is_psycopg2 = isinstance(error, loaded_class("psycopg2.pool", "PoolError"))
+            is_exhausted = is_psycopg2 or isinstance(error, loaded_class("psycopg_pool", "PoolTimeout"))
+            if not (is_exhausted and self._is_unpooled):
                 raise
+            driver = "psycopg2" if is_psycopg2 else "psycopg"
             raise ConfigurationError(
-                f"coord cannot tell which psycopg2 pool connect= uses ({error}), so it closed the connections instead "
+                f"coord cannot tell which {driver} pool connect= uses ({error}), so it closed the connections instead "
                 "of returning them. Pass pool.getconn itself, or a context manager that calls putconn."
             ) from error
 
@@ -50,9 +53,17 @@ class PoolFinder:
         """Return the pool to which `connection` must be returned with `putconn`, or None if it should be closed."""
         if (pool := _psycopg_pool_of(connection)) is not None:
             return pool
-        if not isinstance(connection, loaded_class("psycopg2.extensions", "connection")):
+        is_psycopg2 = isinstance(connection, loaded_class("psycopg2.extensions", "connection"))
+        if not is_psycopg2 and not isinstance(connection, loaded_class("psycopg", "BaseConnection")):
             return None
-        for pool in (getattr(implementation(connect), "__self__", None), self._psycopg2_pool):
+        function = implementation(connect)
+        owner: Any = getattr(function, "__self__", None)
+        if hasattr(owner, "putconn") and function == getattr(owner, "getconn", None):
+            return owner  # needs no private name, so the error in `call` can recommend it
+        if not is_psycopg2:
+            self._is_unpooled = True
+            return None
+        for pool in (owner, self._psycopg2_pool):
             if _has_lent(pool, connection):
                 return pool
         if not self._is_unpooled:

@@ -1,23 +1,50 @@
-"""The private names of database libraries that coord uses still behave as coord expects."""
+"""The private names of database libraries that coord uses still behave as coord expects, and their loss is safe."""
 
 from __future__ import annotations
 
 import asyncio
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import asyncpg
 import psycopg2.pool
 import psycopg_pool
+import pytest
 from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.engine import Dialect
+from sqlalchemy.orm import Session, SessionTransaction
 
 from coord._features.transactions import pools
 from coord._features.transactions.participants import asyncpg_driver, django, sqlalchemy
+from coord._features.transactions.participants.adapt import adapt
+from coord.errors import ConfigurationError
 from support.internals import relies_on
 from support.waiting import MAX_WAIT
 from transactions.databases import dsn
+
+
+@contextmanager
+def hidden(cls, *names):
+    """Hide attributes from coord, as if the library had renamed them."""
+    original = cls.__getattribute__
+
+    def lookup(self, name):
+        if name in names and sys._getframe(1).f_globals["__name__"].startswith("coord."):
+            raise AttributeError(name)
+        return original(self, name)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cls, "__getattribute__", lookup)
+        yield
+
+
+def check_pool_without_private_name(pool, connection, connect):
+    finder = pools.PoolFinder()
+    assert finder.pool_of(connection, pool.getconn) is pool
+    assert finder.pool_of(connection, connect) is None
+    with pytest.raises(ConfigurationError, match=r"Pass pool\.getconn itself"):
+        finder.call(connect)
 
 
 def test_psycopg(postgres):
@@ -27,12 +54,16 @@ def test_psycopg(postgres):
         relies_on("psycopg.Connection._pool", pools._psycopg_pool_of),
     ):
         assert pools._psycopg_pool_of(connection) is pool
+        with hidden(type(connection), "_pool"):
+            check_pool_without_private_name(pool, connection, lambda: pool.getconn(0.01))
 
 
 def test_psycopg2(postgres):
     pool = psycopg2.pool.ThreadedConnectionPool(1, 1, dsn(postgres.port))
     with closing(pool.getconn()) as connection, relies_on("AbstractConnectionPool._rused", pools._has_lent):
         assert pools._has_lent(pool, connection)
+        with hidden(type(pool), "_rused"):
+            check_pool_without_private_name(pool, connection, lambda: pool.getconn(None))
         pool.putconn(connection)
         assert not pools._has_lent(pool, connection)
 
@@ -43,12 +74,16 @@ def test_asyncpg(postgres):
         async with asyncpg.create_pool(url, min_size=1) as pool, pool.acquire() as proxy:
             with relies_on("PoolConnectionProxy._con", asyncpg_driver._without_proxy):
                 assert type(asyncpg_driver._without_proxy(proxy)) is asyncpg.Connection
+            with hidden(type(proxy), "_con"), pytest.raises(ConfigurationError, match="version of asyncpg"):
+                adapt(proxy, wait=asyncio.run)
 
     asyncio.run(check())
 
 
 DJANGO = """
 from django import conf, db, setup, test
+from coord import ConfigurationError
+from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.django import _is_from_test_case
 
 conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
@@ -56,6 +91,14 @@ setup()
 test.TestCase.setUpClass()
 with db.transaction.atomic():
     print(*map(_is_from_test_case, db.connection.atomic_blocks))
+
+connection = db.connections["default"]
+block = connection.atomic_blocks[0]
+for owner, name in (connection, "run_on_commit"), (connection, "savepoint_ids"), (block, "_from_testcase"):
+    value = vars(owner).pop(name)
+    with test.TestCase().assertRaisesRegex(ConfigurationError, f"version of Django.*{name}"):
+        adapt(connection)
+    setattr(owner, name, value)
 """
 
 
@@ -63,6 +106,7 @@ def test_django():
     result = subprocess.run([sys.executable, "-c", DJANGO], capture_output=True, text=True, check=False)
     with relies_on("Atomic._from_testcase", django._is_from_test_case):
         assert result.stdout == "True False\n", result.stderr
+    assert result.returncode == 0, result.stderr
 
 
 def test_sqlalchemy():
@@ -79,3 +123,23 @@ def test_sqlalchemy():
         with engine.connect() as connection, Session(connection) as session:
             session.connection()
             assert sqlalchemy._connections(session)[connection][2:] == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("cls", "names", "mode"),
+    [
+        (SessionTransaction, ["_connections"], None),
+        (SessionTransaction, ["_connections"], "best effort"),
+        (Session, ["binds", "_Session__binds"], "best effort"),
+        (Dialect, ["_on_connect_isolation_level"], "best effort"),
+    ],
+)
+def test_sqlalchemy_without_a_private_name_is_refused_before_any_work(tmp_path, cls, names, mode):
+    sqlalchemy.check_sqlalchemy_version.cache_clear()
+    engine = create_engine(f"sqlite:///{tmp_path}/db", poolclass=NullPool)
+    with (
+        Session(engine) as session,
+        hidden(cls, *names),
+        pytest.raises(ConfigurationError, match="version of SQLAlchemy"),
+    ):
+        adapt(session, mode)

@@ -18,6 +18,7 @@ from coord._features.transactions.participants.psycopg_drivers import psycopg_dr
 from coord._features.transactions.participants.sqlalchemy import (
     SQLAlchemySession,
     binds_of,
+    check_sqlalchemy_version,
     connections_of,
     is_autocommit,
 )
@@ -95,6 +96,8 @@ def _find(resource: Any, mode: Mode, wait: Await | None) -> Any:
     if mode == "best effort":
         if obstacle := _obstacle_to_best_effort(resource):
             raise _refusal(resource, obstacle)
+        if is_instance(resource, _SESSION, _SCOPED_SESSION):
+            check_sqlalchemy_version()
         return BestEffort(resource, partial(_has_failed, resource))
     session = resource() if is_instance(resource, _SCOPED_SESSION, ASYNC_SCOPED_SESSION) else resource
     if is_instance(session, _SESSION):

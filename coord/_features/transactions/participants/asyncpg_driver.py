@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from coord._features.transactions.participants.base import unsupported_version
 from coord._features.transactions.participants.driver import (
     IDLE,
     IN_TRANSACTION,
@@ -24,6 +25,9 @@ from coord._features.transactions.participants.driver import (
 
 def _without_proxy(connection: Any) -> Any:
     """Return the connection behind a pool's proxy, or `connection` itself. asyncpg has no public API for this."""
+    # The proxy itself cannot be a key in the participants' weak dictionaries.
+    if not hasattr(connection, "_con") and not hasattr(type(connection), "__weakref__"):
+        raise unsupported_version("asyncpg", "PoolConnectionProxy._con")
     return getattr(connection, "_con", None) or connection
 
 

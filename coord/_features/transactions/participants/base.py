@@ -163,3 +163,11 @@ def ended_early(xid: Xid, cause: str = "commit() or executescript()") -> Heurist
         f"a database's transaction ended within the block, for example through {cause}, so earlier statements may have "
         "been committed; the remaining changes were rolled back, and the config map was not written",
     )
+
+
+def unsupported_version(library: str, name: str) -> ConfigurationError:
+    """Return the error for a library whose undocumented `name` has changed. Raise it before the transaction's work."""
+    return ConfigurationError(
+        f"coord's transactions do not support this version of {library}, because its {name} has changed. The resource "
+        f"was not enlisted. Upgrade coord, or install an older {library}."
+    )

@@ -9,12 +9,29 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from coord._features.transactions.participants.base import BEST_EFFORT, RECOVERABLE, BestEffort, Xid
+from coord._features.transactions.participants.base import (
+    BEST_EFFORT,
+    RECOVERABLE,
+    BestEffort,
+    Xid,
+    unsupported_version,
+)
 from coord._features.transactions.participants.driver import FAILED
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.participants.wrapper import Adapt, Wrapper
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError, TransactionAborted
+
+#: The undocumented attributes of a connection that this module needs, some of them only after the commit is decided.
+_UNDOCUMENTED = (
+    "atomic_blocks",
+    "close_if_health_check_failed",
+    "closed_in_transaction",
+    "needs_rollback",
+    "run_and_clear_commit_hooks",
+    "run_on_commit",
+    "savepoint_ids",
+)
 
 
 def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
@@ -22,6 +39,9 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
     already in a transaction."""
     if isinstance(connection, sys.modules["django.utils.connection"].ConnectionProxy):
         connection = sys.modules["django.db"].connections[connection.alias]
+    for name in _UNDOCUMENTED:
+        if not hasattr(connection, name):
+            raise unsupported_version("Django", f"connection.{name}")
     if not all(_is_from_test_case(block) for block in connection.atomic_blocks):
         raise ConfigurationError(_in_atomic_block(connection))
     in_test_case = bool(connection.atomic_blocks)
@@ -43,6 +63,8 @@ def participant_for(connection: Any, adapt: Adapt, best_effort: bool) -> Any:
 
 def _is_from_test_case(block: Any) -> bool:
     """Return whether TestCase opened this atomic block. There is no public API; `durable=True` reads the same flag."""
+    if not hasattr(block, "_from_testcase"):
+        raise unsupported_version("Django", "Atomic._from_testcase")
     return bool(block._from_testcase)
 
 

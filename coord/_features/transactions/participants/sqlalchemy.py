@@ -6,9 +6,10 @@ SQLAlchemy's own two-phase commit is not used, because it rolls a prepared trans
 from __future__ import annotations
 
 import sys
+from functools import cache
 from typing import Any, cast
 
-from coord._features.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid
+from coord._features.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, unsupported_version
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.participants.wrapper import Adapt, Wrapper
 from coord._platform.interrupts import ignoring, reraise_interrupt
@@ -20,7 +21,9 @@ _ONE_DATABASE = "enlist one Session for each database"
 
 def binds_of(session: Any) -> list[Any]:
     """Return the engines and connections that a Session is configured with, without connecting."""
-    by_table = session.binds if hasattr(session, "binds") else session._Session__binds  # private in SQLAlchemy 2.0
+    by_table = getattr(session, "binds", getattr(session, "_Session__binds", None))  # private in SQLAlchemy 2.0
+    if by_table is None:
+        raise unsupported_version("SQLAlchemy", "Session.binds")
     return [bind for bind in (session.bind, *by_table.values()) if bind is not None]
 
 
@@ -36,7 +39,18 @@ def _connections(session: Any) -> dict[Any, tuple[Any, Any, bool, bool]]:
     commits the connection, and whether it closes the connection.
     """
     transaction = session.get_transaction()
-    return transaction._connections if transaction else {}
+    found = getattr(transaction, "_connections", None) if transaction else {}
+    if not isinstance(found, dict) or not all(isinstance(each, tuple) and len(each) == 4 for each in found.values()):
+        raise unsupported_version("SQLAlchemy", "SessionTransaction._connections")
+    return found
+
+
+@cache
+def check_sqlalchemy_version() -> None:
+    """Raise ConfigurationError if `connections_of` would fail at the commit. Connects to no database."""
+    with sys.modules["sqlalchemy.orm"].Session() as session:
+        session.begin()
+        _connections(session)
 
 
 def is_autocommit(bind: Any) -> bool:
@@ -44,6 +58,8 @@ def is_autocommit(bind: Any) -> bool:
 
     The public `get_isolation_level` needs a connection, and never returns AUTOCOMMIT.
     """
+    if not hasattr(bind.dialect, "_on_connect_isolation_level"):
+        raise unsupported_version("SQLAlchemy", "Dialect._on_connect_isolation_level")
     level = bind.get_execution_options().get("isolation_level") or bind.dialect._on_connect_isolation_level
     return str(level).upper() == "AUTOCOMMIT"
 
@@ -61,6 +77,7 @@ class SQLAlchemySession(Wrapper):
             raise ConfigurationError(f"Sessions with binds= or twophase=True are not supported; {_ONE_DATABASE}.")
         begins_now = not (session.in_transaction() or getattr(session.bind, "in_transaction", bool)())
         self._session, self._connection = session, session.connection()
+        _connections(session)  # an unsupported version must fail now, and not at the commit
         driver = self._connection.connection.driver_connection
         # SQLAlchemy's manual has the engine send BEGIN to SQLite. What a Session's hooks do next must not be lost.
         sends_begin = self._connection.dialect.name == "sqlite" and self._connection.dispatch.begin

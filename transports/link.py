@@ -29,7 +29,7 @@ _log = Log("coord.net")
 def _extension_path() -> str | None:
     """Return the file of pyzmq's Cython extension, or None for another backend. Its name depends on pyzmq's version."""
     name = zmq.backend.Socket.__module__
-    return sys.modules[name].__file__ if name.startswith("zmq.backend.cython.") else None
+    return getattr(sys.modules.get(name), "__file__", None) if name.startswith("zmq.backend.cython.") else None
 
 
 # Look the symbol up through pyzmq's extension, because the process may have loaded another libzmq too.

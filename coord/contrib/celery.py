@@ -165,7 +165,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
                     self._store(leadership, entry)
                 except QuotaExceeded as error:  # the entries that already have a key can still be sent
                     _logger.warning("beat: cannot store the state of %s: %s", name, error)
-        self._heap = None
+        self.populate_heap()
         self._read_under = leadership
 
     def _restore(self, entry: Any, row: list[Any] | None) -> None:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
+from concurrent.futures import Executor
 from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coord._platform.logs import blocking_logger
+
+_logger = blocking_logger("coord.host")
 
 #: The pools of the parent process. Their finalizers must not run here.
 _inherited: list[object] = []
@@ -16,18 +23,35 @@ _inherited: list[object] = []
 @contextmanager
 def closing_connections(work: object) -> Iterator[None]:
     """Surround one run, hook or shard function, in a thread or a task."""
-    # As in a request, the async ORM gets a thread of its own, whose connections no other job is using. The public
-    # spelling is `async with ThreadSensitiveContext()`, but a wrapper cannot await.
+    try:
+        with _own_orm_thread():
+            yield
+    finally:
+        _close()
+
+
+@contextmanager
+def _own_orm_thread() -> Iterator[None]:
+    """Give the async ORM a thread of its own, as in a request, and close that thread's connections afterwards."""
+    # The public spelling is `async with ThreadSensitiveContext()`, but a wrapper cannot await.
+    current = getattr(SyncToAsync, "thread_sensitive_context", None)
+    executors = getattr(SyncToAsync, "context_to_thread_executor", None)
+    if not isinstance(current, ContextVar) or not isinstance(executors, MutableMapping):
+        _warn_once(
+            "coord cannot close the async ORM's connections with this version of asgiref. Jobs still run, but async "
+            "jobs share connections that stay open. Upgrade coord, or install an older asgiref."
+        )
+        yield
+        return
     context = ThreadSensitiveContext()
-    token = SyncToAsync.thread_sensitive_context.set(context)
+    token = current.set(context)
     try:
         yield
     finally:
-        SyncToAsync.thread_sensitive_context.reset(token)
-        if (executor := SyncToAsync.context_to_thread_executor.pop(context, None)) is not None:
+        current.reset(token)
+        if isinstance(executor := executors.pop(context, None), Executor):
             executor.submit(_close)
             executor.shutdown(wait=False)
-        _close()
 
 
 def close_pools() -> None:
@@ -46,9 +70,27 @@ def forget_pools() -> None:
     Celery's children would otherwise close the parent's connections. Django's public `close_pool` does the same.
     """
     for backend in BaseDatabaseWrapper.__subclasses__():
-        pools = getattr(backend, "_connection_pools", {})
-        _inherited.extend(pools.values())
-        pools.clear()
+        if isinstance(pools := getattr(backend, "_connection_pools", None), dict):
+            _inherited.extend(pools.values())
+            pools.clear()
+        elif hasattr(backend, "close_pool"):
+            _stop_pooling(backend)
+
+
+def _stop_pooling(backend: type) -> None:
+    """Make this process connect without pools. On a shared connection, two processes would mix their transactions."""
+    for alias, settings in connections.settings.items():
+        if settings["OPTIONS"].get("pool") and isinstance(connections[alias], backend):
+            del settings["OPTIONS"]["pool"]
+            _warn_once(
+                f"coord cannot replace the inherited connection pool of the database {alias!r} with this version of "
+                "Django. This forked process connects without a pool. Upgrade coord, or install an older Django."
+            )
+
+
+@cache
+def _warn_once(message: str) -> None:
+    _logger.warning(message)
 
 
 def _close() -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
+import re
 import time
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
@@ -207,6 +209,21 @@ def test_a_standby_starts_a_new_entry_when_it_takes_over(ours):
     with closing(ours.start({"task": NOON})) as beat:
         ours.tick(beat, AUTUMN + 3 * DAY, 3)
     assert ours.sent == [("task", "Thu 12:00", 0)]
+
+
+def test_a_new_leader_uses_the_stored_times_without_celerys_private_heap(ours, here, monkeypatch):
+    renamed = dict(vars(celery.beat))
+    exec(re.sub(r"\b_heap\b", "_renamed", inspect.getsource(celery.beat.Scheduler)), renamed)
+    for name in ("__init__", "tick", "populate_heap"):
+        monkeypatch.setattr(celery.beat.Scheduler, name, getattr(renamed["Scheduler"], name))
+    with closing(ours.start({"daily": DAY, "weekly": WEEK})) as beat:
+        ours.tick(beat, AUTUMN, 1)
+        beat._election.resign()
+        here.config["celery-beat/jobs/weekly"] = [(AUTUMN - WEEK).isoformat(), 1]
+        beat._election.volunteer()
+        until(lambda: beat._leadership not in (None, beat._read_under), "beat leads again")
+        ours.tick(beat, AUTUMN + HOUR, 1)
+    assert ours.sent == [("weekly", "Mon 11:00", 1)]
 
 
 def test_a_task_is_not_sent_under_a_later_leadership(ours, here):

@@ -41,6 +41,8 @@ def test_prometheus_client(monkeypatch):
         registry._lock = MagicMock()
         registry.unregister(counter)
         registry._lock.__enter__.assert_called()
+    del registry._lock, registry._collector_to_names
+    assert collector._is_free(registry) and collector._collectors_of(registry) == []
 
 
 WERKZEUG = """
@@ -58,9 +60,44 @@ def test_werkzeug():
         assert subprocess.check_output([sys.executable, "-c", WERKZEUG], text=True).split() == ["False", "True"]
 
 
-def test_pyzmq():
+def test_pyzmq(monkeypatch):
     with relies_on("package zmq.backend.cython", link._extension_path):
         assert link._extension_path().endswith(".so")
+    monkeypatch.delattr(sys.modules[link.zmq.backend.Socket.__module__], "__file__")
+    assert link._extension_path() is None
+
+
+DJANGO = """
+from asgiref.sync import SyncToAsync
+from django import conf, db
+from coord.contrib.django._connections import closing_connections, forget_pools
+
+conf.settings.configure(DATABASES={
+    "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"},
+    "pooled": {"ENGINE": "django.db.backends.postgresql", "NAME": "unused", "OPTIONS": {"pool": True}},
+})
+for name in ("thread_sensitive_context", "context_to_thread_executor"):
+    value = getattr(SyncToAsync, name)
+    delattr(SyncToAsync, name)
+    with closing_connections(None):
+        db.connection.ensure_connection()
+    assert db.connection.connection is None
+    setattr(SyncToAsync, name, value)
+
+pooled = db.connections["pooled"]
+inherited = pooled.pool  # which is not opened
+forget_pools()
+assert pooled.pool not in (inherited, None)
+del type(pooled)._connection_pools
+forget_pools()
+assert pooled.pool is db.connections.create_connection("pooled").pool is None
+"""
+
+
+def test_django_and_asgiref_without_their_private_names(tmp_path):
+    done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.count("this version of asgiref") == done.stderr.count("connects without a pool") == 1
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tooz needs Python 3.11")

@@ -33,6 +33,7 @@ from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord._platform.green_threads import refuse_eventlet
+from coord._platform.lazy_future import future_class
 from coord._platform.threads import (
     Bell,
     Dispatcher,
@@ -166,7 +167,7 @@ class Loop:
         return ReentrantEvent()
 
     def future(self) -> LoopFuture:
-        return LoopFuture(self.dispatcher)
+        return future_class()(self.dispatcher)
 
     def back_off(self, longest: float) -> None:
         """Sleep for a random time of up to `longest` seconds, to reduce contention."""

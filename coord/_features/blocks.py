@@ -106,7 +106,9 @@ def ending(blocks: list[LockBlock], caller: FrameType, acquired: bool) -> LockBl
     for block in reversed(blocks):
         if block.scope.is_left_by(caller):
             return block
-    managed = [block for block in blocks if block.scope.is_managed_by(caller)]
+    # Cython's functions have no frames. `caller` is then their Python caller, whose `self` does not manage any block.
+    is_direct = any(block.scope.was_entered_by(caller) for block in blocks)
+    managed = [] if is_direct else [block for block in blocks if block.scope.is_managed_by(caller)]
     # An exit stack ends its blocks in reverse order.
     if len(managed) == 1 or (managed and managed[-1].scope.exit_stack is not None):
         return managed[-1]

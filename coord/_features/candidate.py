@@ -10,9 +10,7 @@ the lock and does not campaign for another term. The user-facing calls are in `c
 from __future__ import annotations
 
 import os
-import sys
 import threading
-import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -25,6 +23,7 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
+from coord._features.jobs.stacks import stack_of
 from coord._features.leadership import SUSPENDED, Leadership, may_work
 from coord._features.lock import ELECTION, lock_delay
 from coord._features.work import Work, WorkCall
@@ -301,10 +300,10 @@ class Candidate:
         return any(thread == threading.get_ident() or needs_caller(thread) for thread in self._working[:])
 
     def _log_stuck(self, term: Term, what: str, member: str) -> None:
-        frames, body = sys._current_frames(), term.body
+        body = term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
-        stacks = ["".join(traceback.format_stack(frames[thread])) for thread in threads if thread in frames]
-        _log.error("%s: the work of %s %r %s. Stack trace:\n%s", member, self._noun, self.name, what, "\n".join(stacks))
+        stacks = [stack_of(thread, None) for thread in threads if thread is not None]
+        _log.error("%s: the work of %s %r %s.\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
     def _run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
         """Call `act` with the condition held. Runs on the loop's thread.

@@ -59,6 +59,9 @@ def _is_from_handler(error: BaseException) -> bool:
 
 
 def _arguments(frame: FrameType) -> list[object]:
-    names, starred, _, values = inspect.getargvalues(frame)
+    try:
+        names, starred, _, values = inspect.getargvalues(frame)
+    except (AttributeError, IndexError, TypeError):  # a compiled function's frame may not describe its arguments
+        return []
     rest = values.get(starred or "")
     return [*map(values.get, names), *(rest if type(rest) is tuple else ())]

@@ -82,13 +82,20 @@ class Log:
         logger = self._logger
         if not logger.isEnabledFor(level):
             return
-        caller = sys._getframe(2)
+        file, line, function = _call_site()
         raised = None if error is None else (type(error), error, trace or error.__traceback__)
-        place = (caller.f_code.co_filename, caller.f_lineno)
         if args and message.startswith("%s: "):
             fields.setdefault("node", args[0])
-        record = logger.makeRecord(logger.name, level, *place, message, args, raised, caller.f_code.co_name, fields)
+        record = logger.makeRecord(logger.name, level, file, line, message, args, raised, function, fields)
         _writer.take(logger, record, context)
+
+
+def _call_site() -> tuple[str, int, str]:
+    """Return the file, line and function that called a method of `Log`, or the placeholders of `logging`."""
+    with ignoring(AttributeError, ValueError):
+        caller = sys._getframe(3)
+        return caller.f_code.co_filename, caller.f_lineno, caller.f_code.co_name
+    return "(unknown file)", 0, "(unknown function)"
 
 
 def blocking_logger(name: str) -> logging.Logger:

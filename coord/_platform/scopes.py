@@ -63,6 +63,10 @@ class Scope:
         """
         return self._is_statement(statement_frame(caller))
 
+    def was_entered_by(self, caller: FrameType) -> bool:
+        """Return whether `caller` is the frame that called `__enter__`."""
+        return caller is self._caller
+
     def is_managed_by(self, caller: FrameType) -> bool:
         """Return whether `caller` is a method of the object that entered the block, such as an `ExitStack`."""
         if caller.f_code is self._caller.f_code:
@@ -101,8 +105,9 @@ class Scope:
         )
 
     def _is_statement(self, frame: FrameType) -> bool:
-        # A worker loop that calls `__enter__` as a job is at the same instruction for every job.
-        return frame is self._frame and frame.f_lasti != self._instruction
+        # A worker loop that calls `__enter__` as a job is at the same instruction for every job. A compiled frame
+        # never advances from its start, which in bytecode cannot be a call.
+        return frame is self._frame and (frame.f_lasti != self._instruction or self._instruction <= 0)
 
 
 def calling_frame() -> FrameType:
@@ -156,9 +161,9 @@ def _callers(innermost: FrameType) -> _CallContext:
         if code.co_flags & CO_GENERATOR:
             generators.append(frame)
         elif code.co_name == "run" and _module(frame) == "concurrent.futures.thread":
-            # A job that has failed sets `self` to None.
+            # A job that has failed sets `self` to None, and a Python release may give jobs `__slots__`.
             item = frame.f_locals.get("self")
-            job = None if item is None else ref(item)
+            job = ref(item) if hasattr(item, "__weakref__") else None
     return _CallContext(generators, job)
 
 

@@ -6,6 +6,7 @@ Each statement therefore gets a callable of its own, and a weak reference report
 Tracebacks do not keep that callable alive, and a suspended generator does.
 
 An `ExitStack` or a direct caller gets the plain method, because it may drop the method and keep the block open.
+So does a statement whose bytecode is unknown or absent, as in a module that Nuitka has compiled.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from types import FrameType, MethodType
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
 from weakref import ref
 
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.scopes import calling_frame
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -122,7 +124,12 @@ class _ExitMethod:
         if manager is None:
             return self._method
         caller = calling_frame()
-        if caller.f_code.co_code[caller.f_lasti] not in _LOOKUPS:
+        try:
+            is_statement = caller.f_code.co_code[caller.f_lasti] in _LOOKUPS
+        except (AttributeError, IndexError) as error:
+            reraise_interrupt(error)
+            is_statement = False
+        if not is_statement:
             return MethodType(self._method, manager)
         return _Statement(manager, caller, self._leave).begin(self._is_async)
 

@@ -10,8 +10,8 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from concurrent.futures import Future
-from concurrent.futures._base import FINISHED, RUNNING
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from functools import partial
@@ -289,22 +289,44 @@ class ReentrantEvent(threading.Event):
 
     def __init__(self) -> None:
         super().__init__()
-        # Event has no public way to choose its lock, so replace its condition.
-        self._cond = self._reentrant = threading.Condition(threading.RLock())
+        # Event has no public way to choose its lock, so every method is overridden.
+        self._reentrant = threading.Condition(threading.RLock())
+        self._is_set = False
+        #: The base class is gevent's Event, which takes no lock, and whose own state `gevent.wait` reads.
+        self._is_green = hasattr(self, "rawlink")
         #: Called by `set`, in its thread. They must not block.
         self.listeners: list[Callable[[], None]] = []
 
+    def is_set(self) -> bool:
+        return self._is_set
+
     def set(self) -> None:
-        super().set()
+        with self._reentrant:
+            self._is_set = True
+            self._reentrant.notify_all()
+        if self._is_green:
+            super().set()
         for listener in self.listeners[:]:
             listener()
+
+    def clear(self) -> None:
+        self._is_set = False
+        if self._is_green:
+            super().clear()
 
     def wait(self, timeout: float | None = None) -> bool:
         cancellation = _cancellations.get(threading.get_ident())
         if cancellation is None:
-            return wait_in_slices(super().wait, timeout)
+            return wait_in_slices(super().wait if self._is_green else self._wait_once, timeout)
         with self._reentrant:
             return bool(cancellation.wait(self._reentrant, self.is_set, timeout))
+
+    def _wait_once(self, timeout: float | None) -> bool:
+        with self._reentrant:
+            return self._is_set or self._reentrant.wait(timeout)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} at {id(self):#x}: {'set' if self._is_set else 'unset'}>"
 
 
 def copy_error(error: CoordError) -> CoordError:
@@ -424,80 +446,19 @@ def _attempt(task: Task) -> None:
         _log.failure(error, "A callback raised an exception. It will be called again for the next event.")
 
 
-class _OnDemand:
-    """A field of a future that is created on first access, because only waiting threads need it.
-
-    Reading the field marks the future as in use.
-    """
-
-    def __init__(self, make: Callable[[], Any]) -> None:
-        self._make = make
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, instance: object, owner: type | None = None) -> Any:
-        if instance is None:
-            return self
-        fields = vars(instance)
-        fields["_in_use"] = True
-        return fields.setdefault(self._name, self._make())
-
-
 class LoopFuture(Future[Any]):
     """A future that the loop thread completes.
 
     The loop thread must never run application code, so callbacks run on the dispatcher's thread. That thread never
     completes a future, so a callback may safely wait for another future.
-
-    The condition and the waiter lists are created lazily, because most futures finish before any thread waits for them.
-    Creating and completing a future takes 3 µs, compared with 9 µs with the base constructor and about 60 µs for a
-    whole pipelined write. A test compares the fields with those of `Future` on each Python version.
     """
 
-    _condition: Any = _OnDemand(threading.Condition)
-    _waiters: Any = _OnDemand(list)
-    _done_callbacks: Any = _OnDemand(list)
-    _invoke_callbacks: Callable[[], None]
-
     def __init__(self, dispatcher: Dispatcher) -> None:
-        # Skip the base constructor, which creates every field. These are its field names, unchanged since Python 3.2.
+        super().__init__()
         self._dispatcher = dispatcher
-        self._in_use = False
-        self._state = RUNNING
-        self._result = self._exception = None
-
-    def set_result(self, result: Any) -> None:
-        self._result = result
-        self._finish()
-
-    def set_exception(self, exception: BaseException | None) -> None:
-        self._exception = exception
-        self._finish()
-
-    def _finish(self) -> None:
-        # The order matters. A waiting thread creates the condition first, and then checks the state.
-        self._state = FINISHED
-        if self._in_use and not self._notify_waiters(BRIEF_WAIT_SECONDS):
-            # A signal handler may have interrupted the condition's holder, and may be waiting for this thread.
-            self._dispatcher.run(self._notify_waiters)
-
-    def _notify_waiters(self, seconds: float = -1) -> bool:
-        """Wake the waiters and run the callbacks. Return False if the lock cannot be acquired within `seconds`."""
-        if not self._condition.acquire(timeout=seconds):
-            return False
-        try:
-            for waiter in self._waiters:
-                (waiter.add_result if self._exception is None else waiter.add_exception)(self)
-            self._condition.notify_all()
-        finally:
-            self._condition.release()
-        self._invoke_callbacks()
-        return True
+        self.set_running_or_notify_cancel()
 
     def result(self, timeout: float | None = None) -> Any:
-        if self._state == FINISHED and self._exception is None:
-            return self._result
         self._await(timeout)
         return super().result(0)
 
@@ -507,16 +468,15 @@ class LoopFuture(Future[Any]):
 
     def _await(self, timeout: float | None) -> None:
         """Wait up to `timeout` seconds for the future to finish."""
-        if self._state != FINISHED and self._dispatcher.pid != os.getpid():
+        if self._dispatcher.pid != os.getpid() and not self.done():
             raise ForkedError(
                 f"This write was pending when process {self._dispatcher.pid} forked, and only that process will learn "
                 "its outcome. Wait for the future before the fork, or read the key."
             )
-        with self._condition:
-            wait_in_slices(partial(self._condition.wait_for, self.done), timeout)
+        wait_in_slices(self._wait_once, timeout)
 
-    def done(self) -> bool:
-        return self._state == FINISHED
+    def _wait_once(self, timeout: float | None) -> bool:
+        return bool(futures.wait([self], timeout).done)
 
     def add_done_callback(self, fn: Callable[[Future[Any]], object]) -> None:
         # A callback must not reference this future. That would create a cycle for the garbage collector to free.

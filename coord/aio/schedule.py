@@ -23,6 +23,7 @@ from coord._features.jobs.records import JobRun
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._platform.callbacks import check_result
 from coord._platform.event_loops import schedule_on_loop
+from coord._platform.interrupts import interrupt_in
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJobDecorator, async_methods, execute
@@ -104,7 +105,8 @@ async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:
         return await work
     except SystemExit as error:
         handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
-        if any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__)):
+        # `interrupt_in` misses a handler that deletes its arguments, and `handlers` misses a wrapped handler.
+        if interrupt_in(error) is error or any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__)):
             raise
         exits.append(error)
         return None

@@ -13,7 +13,6 @@ command, but not its descendants, as soon as this process exits.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import math
 import os
 import shutil
@@ -198,10 +197,15 @@ def _has_ended(process: subprocess.Popen[bytes]) -> bool:
 
 
 def _kill_on_parent_exit(parent: int) -> Callable[[], None] | None:
-    """Return a `preexec_fn` that makes Linux kill the child when `parent` exits. Returns None on other platforms."""
+    """Return a `preexec_fn` that makes Linux kill the child when `parent` exits. Returns None if unsupported."""
     if not sys.platform.startswith("linux"):
         return None
-    prctl = ctypes.CDLL(None).prctl
+    try:
+        import ctypes  # optional in some Python builds
+
+        prctl = ctypes.CDLL(None).prctl
+    except (ImportError, AttributeError, OSError):
+        return None  # the watchdog still kills the command
 
     def arrange() -> None:
         prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)

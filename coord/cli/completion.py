@@ -97,6 +97,8 @@ def _commands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentPar
 
 def _command_help(subparsers: Any) -> dict[str, str]:
     """Return the help text of each subcommand. argparse exposes it only as part of a formatted page."""
+    if not hasattr(subparsers, "_choices_actions"):
+        return dict.fromkeys(subparsers.choices, "")
     return {each.dest: each.help or "" for each in subparsers._choices_actions}
 
 

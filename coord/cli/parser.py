@@ -74,6 +74,8 @@ class Parser(argparse.ArgumentParser):
 
 def actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     """Return the arguments of `parser`. argparse has no public API to list them."""
+    if not hasattr(parser, "_actions"):  # paths would stay unexpanded, so a command could use the wrong directory
+        raise SystemExit("coord: cannot parse arguments with this Python's argparse. Nothing was done. Upgrade coord.")
     return parser._actions
 
 

@@ -16,7 +16,16 @@ _Frames = list[tuple[FrameType, int]]
 
 
 def stack_of(thread: int, coroutine: object) -> str:
-    """Return the stack of `coroutine`, or of `thread` if the run has no coroutine."""
+    """Return the stack of `coroutine`, or of `thread` if the run has no coroutine.
+
+    The stack is only a diagnostic, so a failure to read it must not keep the caller from cancelling the work.
+    """
+    with ignoring(Exception):
+        return "Stack (most recent call last):\n" + _format(_frames_of(thread, coroutine))
+    return "The stack is unavailable on this interpreter.\n"
+
+
+def _frames_of(thread: int, coroutine: object) -> _Frames:
     threads, frames = sys._current_frames(), list(_awaited(coroutine))
     if not frames:
         frames = _calls(threads[thread]) if thread in threads else []
@@ -24,7 +33,7 @@ def stack_of(thread: int, coroutine: object) -> str:
         # The coroutine blocks its event loop, so its calls are on the stack of that loop's thread.
         stacks = map(_calls, threads.values())
         frames = next((stack for stack in stacks if frames[0][0] in dict(stack)), frames)
-    return "Stack (most recent call last):\n" + _format(frames)
+    return frames
 
 
 def describe(error: BaseException) -> str:

@@ -1,7 +1,7 @@
 """Every use of another library's private name is listed here.
 
 The scan has no type information. It misses a name that a class in the same module also defines, and an override of a
-private name of a third-party base class.
+private name of a third-party or indirect base class. `LazyFuture` has such overrides, and checks them at run time.
 """
 
 from __future__ import annotations
@@ -40,13 +40,6 @@ LISTED = {
         "_threads_queues": "_is_idle_executor",
     },
     "coord/_platform/scopes.py": {"_exit_callbacks": "exit_stack_of"},
-    "coord/_platform/threads.py": {
-        "_cond": "ReentrantEvent.__init__",
-        "concurrent.futures._base": "",
-        # LoopFuture reimplements the state of Future for speed, so the whole class uses these names.
-        **dict.fromkeys(("_condition", "_done_callbacks", "_exception", "_invoke_callbacks"), "LoopFuture"),
-        **dict.fromkeys(("_result", "_state", "_waiters"), "LoopFuture"),
-    },
     "coord/cli/completion.py": {"_choices_actions": "_command_help"},
     "coord/cli/parser.py": {"_actions": "actions_of"},
     "coord/contrib/tooz.py": {
@@ -169,7 +162,7 @@ def test_every_use_is_listed():
                 unlisted.append(f"{file}: {name} in {scope or 'the module'}")
     assert not unlisted, (
         f"Unlisted private names: {sorted(unlisted)}. Use a public API. Otherwise, use the name in one function, add "
-        "it to LISTED, and test it in test_stdlib_internals.py or test_library_internals.py."
+        "it to LISTED, and test that coord fails safe without it."
     )
     assert not unused, f"These names are no longer used: {sorted(unused)}. Remove them from LISTED."
 

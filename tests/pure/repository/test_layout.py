@@ -213,7 +213,6 @@ def test_every_import_is_a_statement() -> None:
     for line in ("from importlib import import_module as load", "globals().update(x)", "sys.modules['coord.node']"):
         assert hidden(ast.parse(line))
     found = offenders({name: hidden(tree(path)) for name, path in SOURCES.items()})
-    # `coord.public` changes its own class only to explain a call of the module.
     assert found == {"coord._platform.old_paths": {"import_module"}}
 
 

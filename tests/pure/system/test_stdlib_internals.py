@@ -5,13 +5,12 @@ from __future__ import annotations
 import argparse
 import sys
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, nullcontext
-from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from coord._platform import exit_threads, scopes, threads
+from coord._platform import exit_threads, scopes
 from coord.cli import completion
 from coord.cli.parser import actions_of
 from support.internals import relies_on
@@ -56,26 +55,11 @@ def test_exit_stack(kind):
         assert stack.enter_context(Identify()) is not contents
 
 
-def test_event():
-    event = threading.Event()
-    with relies_on("Event._cond", threads.ReentrantEvent):
-        assert isinstance(event._cond, threading.Condition)
-        event._cond = MagicMock()
-        event.set()
-        event._cond.notify_all.assert_called_once()
-
-
-def test_future():
-    future, callback = Future(), Mock()
-    with relies_on("state of concurrent.futures.Future", threads.LoopFuture):
-        assert set(vars(future)) == {"_condition", "_done_callbacks", "_exception", "_result", "_state", "_waiters"}
-        future._state, future._waiters = threads.RUNNING, Mock()
-        assert future.running()
-        wait([future], timeout=0)
-        (waiter,) = future._waiters.append.call_args.args
-        assert {"add_result", "add_exception"} <= set(dir(waiter))
-        future.add_done_callback(callback)
-        future._state, future._result = threads.FINISHED, 1
-        future._invoke_callbacks()
-        callback.assert_called_once_with(future)
-        assert future.result(0) == 1
+def test_argparse_without_its_private_names():
+    parser = argparse.ArgumentParser()
+    commands = parser.add_subparsers()
+    commands.add_parser("run", help="run it")
+    del parser._actions, commands._choices_actions
+    assert completion._command_help(commands) == {"run": ""}
+    with pytest.raises(SystemExit, match="Nothing was done"):
+        actions_of(parser)

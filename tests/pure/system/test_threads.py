@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterator
-from concurrent.futures import FIRST_EXCEPTION, Future, TimeoutError, as_completed, wait
+from concurrent.futures import FIRST_EXCEPTION, TimeoutError, as_completed, wait
 
 import pytest
 
-from coord._platform.threads import Dispatcher, LoopFuture
+from coord._platform.lazy_future import LazyFuture, future_class
+from coord._platform.threads import Dispatcher, LoopFuture, ReentrantEvent
 from coord.errors import ForkedError
 from support.waiting import MAX_WAIT
 
@@ -22,26 +23,54 @@ def dispatcher() -> Iterator[Dispatcher]:
     made.join(MAX_WAIT)
 
 
-def test_it_has_the_fields_of_every_future(dispatcher: Dispatcher) -> None:
-    """A Python whose futures have others needs another `LoopFuture`."""
-    future, usual = LoopFuture(dispatcher), Future()
-    assert vars(future).keys() - {"_dispatcher", "_in_use"} < vars(usual).keys()
-    for name, value in vars(usual).items():
-        assert type(getattr(future, name)) is type(value), name
-    with pytest.raises(AttributeError):
-        future._unknown  # noqa: B018
+@pytest.fixture(params=[LazyFuture, LoopFuture])
+def kind(request: pytest.FixtureRequest) -> object:
+    return request.param
 
 
-def test_done_before_anybody_looks(dispatcher: Dispatcher) -> None:
-    answer = LoopFuture(dispatcher)
+def test_this_python_gets_the_fast_future() -> None:
+    assert future_class() is LazyFuture
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Future.__init__",
+        "Future._invoke_callbacks",
+        "FINISHED",
+        "RUNNING",
+        "_Waiter.add_result",
+        "_Waiter.add_exception",
+    ],
+)
+def test_a_python_with_other_private_names_gets_the_plain_future(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    with monkeypatch.context() as patch:
+        patch.delattr(f"concurrent.futures._base.{name}")
+        assert future_class.__wrapped__() is LoopFuture
+
+
+def test_an_event_needs_no_field_of_its_base_class() -> None:
+    event = ReentrantEvent()
+    for name in vars(threading.Event()):
+        delattr(event, name)
+    assert not event.wait(0)
+    (thread := threading.Thread(target=event.set)).start()
+    assert event.wait(MAX_WAIT) and event.is_set()
+    thread.join()
+    event.clear()
+    assert not event.is_set() and "unset" in repr(event)
+
+
+def test_done_before_anybody_looks(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answer = kind(dispatcher)
     assert not answer.done() and answer.running() and not answer.cancel()
     answer.set_result(7)
     assert answer.done() and answer.result() == answer.result(timeout=0) == 7
     assert answer.exception() is None and not answer.cancelled()
 
 
-def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher) -> None:
-    answer, error = LoopFuture(dispatcher), KeyError("x")
+def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answer, error = kind(dispatcher), KeyError("x")
     answer.set_exception(error)
     for _ in range(2):
         with pytest.raises(KeyError):
@@ -49,18 +78,18 @@ def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher) -> None:
     assert answer.done() and answer.exception() is error
 
 
-def test_not_in_time(dispatcher: Dispatcher) -> None:
-    answer = LoopFuture(dispatcher)
+def test_not_in_time(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answer = kind(dispatcher)
     with pytest.raises(TimeoutError):
         answer.result(timeout=0.001)
     answer.set_result(None)
     assert answer.result() is None
 
 
-def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher) -> None:
+def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     """The waiting and the end of it at the same time, again and again: nobody is left behind."""
     for number in range(2000):
-        answer, heard = LoopFuture(dispatcher), threading.Event()
+        answer, heard = kind(dispatcher), threading.Event()
         together = threading.Barrier(3)
 
         def finish(answer: LoopFuture = answer, together: threading.Barrier = together, number: int = number) -> None:
@@ -83,8 +112,8 @@ def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher) ->
             thread.join()
 
 
-def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher) -> None:
-    answers = [LoopFuture(dispatcher) for _ in range(4)]
+def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answers = [kind(dispatcher) for _ in range(4)]
     answers[0].set_result(0)
 
     def finish() -> None:
@@ -100,8 +129,8 @@ def test_the_functions_of_concurrent_futures(dispatcher: Dispatcher) -> None:
     assert set(as_completed(answers, MAX_WAIT)) == set(answers)
 
 
-def test_awaited(dispatcher: Dispatcher) -> None:
-    answer = LoopFuture(dispatcher)
+def test_awaited(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answer = kind(dispatcher)
 
     async def waits() -> object:
         asyncio.get_running_loop().call_soon(answer.set_result, "there")
@@ -110,8 +139,8 @@ def test_awaited(dispatcher: Dispatcher) -> None:
     assert asyncio.run(waits()) == "there"
 
 
-def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher) -> None:
-    answer, calls, last = LoopFuture(dispatcher), list[tuple[int, str]](), threading.Event()
+def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    answer, calls, last = kind(dispatcher), list[tuple[int, str]](), threading.Event()
 
     def call(number: int) -> None:
         calls.append((number, threading.current_thread().name))
@@ -126,8 +155,8 @@ def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher) -> No
     assert calls == [(number, "answers") for number in range(3)]
 
 
-def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher) -> None:
-    pending, finished = LoopFuture(dispatcher), LoopFuture(dispatcher)
+def test_future_that_was_pending_at_a_fork_raises_in_the_child(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+    pending, finished = kind(dispatcher), kind(dispatcher)
     finished.set_result(1)
     dispatcher.pid += 1
     for outcome in (pending.result, pending.exception):

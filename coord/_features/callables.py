@@ -227,19 +227,22 @@ def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Sign
         return signature(lambda *arguments, **keywords: None)
 
 
-class _WithoutArguments(partial[Any]):
-    """Calls a function without arguments. As a `partial`, it keeps the function's name and kind."""
-
-    def __call__(self, /, *ignored: Any, **keywords: Any) -> Any:
-        return self.func()
-
-
-def ignoring_arguments(hook: Callable[..., object]) -> Callable[..., object]:
+def ignoring_arguments(hook: Callable[..., Any]) -> Callable[..., object]:
     """Return a function that calls `hook`, and drops the arguments if `hook` cannot take any."""
     declared = signature_of(hook)
     if any(one.kind in _POSITIONAL for one in declared.parameters.values()) or _takes_other_positions(hook, declared):
         return hook
-    return _WithoutArguments(hook)
+
+    # Not a subclass of `partial`: inside another `partial`, Python 3.14 would bypass its `__call__`.
+    def call(*ignored: object) -> object:
+        return hook()
+
+    async def call_async(*ignored: object) -> object:
+        return await hook()
+
+    wrapper = call_async if is_async(hook) else call
+    wrapper.__qualname__ = name_of(hook)  # for log messages
+    return wrapper
 
 
 def _injection_points(declared: Signature, names: Sequence[str], label: str) -> dict[str, int | None]:

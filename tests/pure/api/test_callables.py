@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from coord._features.callables import Decorated, Name
+from coord._features.callables import Decorated, Name, ignoring_arguments
 from coord._platform.callbacks import check_ignored, check_result, check_sync
 
 
@@ -234,3 +234,7 @@ def test_a_scheduled_task_is_accepted_only_where_the_result_is_ignored() -> None
         await task
 
     asyncio.run(main())
+
+
+def test_a_hook_without_parameters_ignores_the_arguments_of_a_partial() -> None:
+    assert functools.partial(ignoring_arguments(lambda: "ran"), "leadership")() == "ran"

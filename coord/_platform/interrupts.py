@@ -52,7 +52,9 @@ def _is_from_handler(error: BaseException) -> bool:
     # `signal.getsignal`, this also finds a handler that is wrapped or has uninstalled itself.
     callers: set[int] = set()
     for frame, _ in walk_tb(error.__traceback__):
-        if any(isinstance(number, int) and id(then) in callers for number, then in pairwise(_arguments(frame))):
+        # The first frame has caught the error. Before Python 3.13, reading its locals would create a reference cycle.
+        arguments = _arguments(frame) if callers else []
+        if any(isinstance(number, int) and id(then) in callers for number, then in pairwise(arguments)):
             return True
         callers.add(id(frame))
     return False

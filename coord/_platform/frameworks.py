@@ -1,23 +1,22 @@
-"""Recognizes the processes of a framework that are not long-lived workers.
+"""Recognizes the processes of a framework that are not long-lived workers, and the end of a worker's startup.
 
-This detection is frozen. It exists for `coord.open`, which serves in every process that is not listed here. Support
-another framework with a plugin in `coord.contrib`, through the framework's documented hooks.
+The roles exist for `coord.open`, which serves in every process that has none. They never keep a plugin from serving in
+a process that handles real requests. Support another framework with a plugin in `coord.contrib`, through its documented
+hooks.
 """
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import sys
-import traceback
-import weakref
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import suppress
 from inspect import getattr_static
-from typing import Any, Literal, NamedTuple
+from pathlib import PurePath
+from typing import Literal, NamedTuple
 
-from coord._platform import forks, uwsgi
+from coord._platform import gunicorn, uwsgi
+from coord._platform.instances import instances
 
 #: The modules whose processes run tasks for their parent.
 _POOLS = (
@@ -35,9 +34,21 @@ _DJANGO_COMMANDS = frozenset(
     sqlsequencereset squashmigrations startapp startproject test testserver version""".split()  # noqa: SIM905
 )
 _FLASK_COMMANDS = "shell", "routes"
+_TEST_RUNNERS = ("unittest", "nose2", "nosetests", "trial", "green", "behave", "ward", "_jb_unittest_runner.py")
 
-#: Set by coord's pytest plugin. Tests import jobs without running them.
-is_pytest = False
+
+def _program() -> str:
+    """Return the name of the script or package that Python runs. A spawned child has that of its parent."""
+    path = PurePath(sys.argv[0] if getattr(sys, "argv", None) else "")
+    if path.stem == "__main__":
+        return path.parent.name
+    return path.name.rpartition(" -m ")[2]  # unittest calls itself "python -m unittest"
+
+
+#: Also set by coord's pytest plugin, because IDEs and pytest-xdist start pytest under other names.
+is_pytest = _program() in ("pytest", "py.test")
+#: Set by `coord worker`, which starts the work itself.
+is_dedicated_worker = False
 
 
 class Role(NamedTuple):
@@ -51,38 +62,59 @@ class Role(NamedTuple):
 
 def role() -> Role | None:
     """Return the role of this process, or None if it may be a long-lived worker. Not safe in a fork hook."""
-    return master() or _task_child() or _django_command() or _flask_command()
+    for detect in (master, _task_child, _django_role, _flask_role):
+        # A framework may have changed, or another thread may be in the middle of importing it.
+        with suppress(AttributeError, LookupError, TypeError):
+            if (found := detect()) is not None:
+                return found
+    return None
+
+
+def is_test_run() -> bool:
+    """Return whether a test runner has started this process. Tests import jobs without running them."""
+    return is_pytest or _program() in _TEST_RUNNERS or _django_command() == "test"
+
+
+def may_be_web_worker() -> bool:
+    """Return whether a process that has loaded a web application, but has had no request, should start to serve."""
+    is_other_program = is_dedicated_worker or is_test_run() or _is_test_script() or flask_command() not in ("", "run")
+    return not is_other_program and role() is None
+
+
+def _is_test_script() -> bool:
+    test_case = getattr(sys.modules.get("unittest"), "TestCase", ())
+    values = list(getattr(sys.modules.get("__main__"), "__dict__", {}).values())
+    return any(issubclass(type(value), type) and issubclass(value, test_case) for value in values)
+
+
+def has_loaded() -> bool | None:
+    """Return whether the server has finished loading the application in this process, or None if that is unknown."""
+    if flask_command() == "run":
+        # Werkzeug sets the variable when it listens, but the child of its reloader inherits the variable.
+        return _runs_werkzeug_reloader() if _is_reloaded_child() else "WERKZEUG_SERVER_FD" in os.environ
+    return uwsgi.has_loaded() if uwsgi.is_host() else gunicorn.has_loaded()
 
 
 def master() -> Role | None:
     """Return the role of this process if it preloads the application for the workers of gunicorn or uWSGI."""
-    for arbiter in _instances("gunicorn.arbiter", "Arbiter") if _is_under_gunicorn() else ():
-        # The arbiter has no `pid` while it preloads the application.
-        if getattr(arbiter, "pid", os.getpid()) == os.getpid():
-            # The reasons differ so that a fallback during a slow preload ends when the workers start.
-            reason = "it is gunicorn's master" if arbiter.WORKERS else "gunicorn's master has no workers yet"
-            return Role("master", reason)
+    if reason := gunicorn.master_reason():
+        return Role("master", reason)
     return Role("master", "it is uWSGI's master") if uwsgi.is_master() else None
 
 
 def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
-        if (process := _loaded(name)) is not None and _target_module(process.current_process()) in _POOLS:
+        if (process := sys.modules.get(name)) is not None and _target_module(process.current_process()) in _POOLS:
             return Role("child", "it is a pool process")
     # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
-    if (process := _loaded("multiprocessing.process")) is not None and process.parent_process() is None:
+    if (process := sys.modules.get("multiprocessing.process")) is not None and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")
         if main == "__mp_main__" or _is_importing_main(process.current_process()):
             return Role("supervisor", "multiprocessing has only imported the main module in it")
     # RQ sets the variable in the parent too.
-    if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in _instances("rq.worker", "BaseWorker")):
+    if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in instances("rq.worker", "BaseWorker")):
         return Role("child", "it runs a single RQ job")
     return None
-
-
-def _loaded(name: str) -> Any:
-    """Return a module if it has been imported completely. Another thread may be in the middle of its code."""
-    return None if is_importing(module := sys.modules.get(name)) else module
 
 
 def is_importing(module: object) -> bool:
@@ -101,10 +133,14 @@ def _is_importing_main(process: object) -> bool:
     return getattr(process, "_inheriting", False)
 
 
-def _django_command() -> Role | None:
-    command = sys.argv[1] if "django.core.management" in sys.modules and len(sys.argv) > 1 else ""
-    if not os.path.basename(sys.argv[0] if command else "").startswith(("manage", "django-admin", "__main__")):
-        return None
+def _django_command() -> str:
+    if "django.core.management" not in sys.modules or len(getattr(sys, "argv", ())) < 2:
+        return ""
+    return sys.argv[1] if os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__")) else ""
+
+
+def _django_role() -> Role | None:
+    command = _django_command()
     if command == "runserver" and "--noreload" not in sys.argv and os.environ.get("RUN_MAIN") != "true":
         return Role("supervisor", "it is the autoreloader of runserver")
     return Role("command", f"it runs Django's {command} command") if command in _DJANGO_COMMANDS else None
@@ -119,91 +155,27 @@ def flask_command() -> str:
 
     click reports this only on the main thread, so other threads get the result of the latest call there.
     """
-    click = _loaded("click") if os.environ.get("FLASK_RUN_FROM_CLI") == "true" else None
-    if click is not None and (context := click.get_current_context(silent=True)) is not None:
-        reloads = context.params.get("reload")
-        reloads = sys.modules["flask.helpers"].get_debug_flag() if reloads is None else reloads
-        _flask_commands[os.getpid()] = context.command.name or "flask", reloads
+    if os.environ.get("FLASK_RUN_FROM_CLI") == "true":
+        with suppress(AttributeError, KeyError):  # this thread has no context, or the variable is inherited
+            context = sys.modules["click"].get_current_context(silent=True)
+            reloads = context.params.get("reload")
+            reloads = sys.modules["flask.helpers"].get_debug_flag() if reloads is None else reloads
+            _flask_commands[os.getpid()] = context.command.name or "flask", reloads
     return _flask_commands.get(os.getpid(), ("", False))[0]
 
 
-def _flask_command() -> Role | None:
+def _flask_role() -> Role | None:
     command = flask_command()
-    # Werkzeug sets the first variable when it listens, and the second in the child of its reloader.
-    listens, is_child = "WERKZEUG_SERVER_FD" in os.environ, os.environ.get("WERKZEUG_RUN_MAIN") == "true"
-    reloads = _flask_commands[os.getpid()][1] if command == "run" else listens and _has_werkzeug_reloader()
-    if reloads and not is_child:
+    reloads = _flask_commands[os.getpid()][1] if command == "run" else _runs_werkzeug_reloader()
+    if reloads and not _is_reloaded_child():
         return Role("supervisor", "it is the reloader of the development server")
     return Role("command", f"it runs Flask's {command} command") if command in _FLASK_COMMANDS else None
 
 
-def _has_werkzeug_reloader() -> bool:
-    """Return whether Werkzeug has started its reloader. It tells only the reloader's child."""
-    return "werkzeug._reloader" in sys.modules
+def _is_reloaded_child() -> bool:
+    return os.environ.get("WERKZEUG_RUN_MAIN") == "true"
 
 
-def _is_under_gunicorn() -> bool:
-    return "gunicorn.arbiter" in sys.modules and os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
-
-
-def gunicorn_worker() -> Any:
-    """Return gunicorn's object for this process, or None if the process is not a gunicorn worker."""
-    workers = _instances("gunicorn.workers.base", "Worker") if _is_under_gunicorn() else ()
-    return next((worker for worker in workers if worker.pid == os.getpid()), None)
-
-
-_found: dict[tuple[int, type], list[weakref.ref[Any]]] = {}
-
-
-def _instances(module: str, name: str) -> list[Any]:
-    """Return the instances of a framework's class, without importing the framework.
-
-    Neither gunicorn nor RQ has a global that refers to them. The search scans the heap, so it runs once per process.
-    """
-    if (base := getattr(sys.modules.get(module), name, None)) is None:
-        return []
-    if (key := (os.getpid(), base)) not in _found:
-        classes = [base]
-        for each in classes:
-            classes += each.__subclasses__()
-        candidates = gc.get_referrers(*classes)
-        # The scan misses objects that were created before a `gc.freeze()`, but their methods are on a stack.
-        for top in sys._current_frames().values():
-            for frame, _ in traceback.walk_stack(top):
-                if str(frame.f_globals.get("__name__")).partition(".")[0] == module.partition(".")[0]:
-                    candidates += frame.f_locals.values()
-        _found[key] = [weakref.ref(obj) for obj in candidates if type(obj) in classes]
-    return [obj for reference in _found[key] if (obj := reference()) is not None]
-
-
-_recycling = forks.ForkGuard()
-
-
-def is_due_for_recycling() -> bool:
-    """Return whether this is a gunicorn worker that is exiting, or that has handled its `max_requests`."""
-    if (worker := gunicorn_worker()) is None:
-        return False
-    # Remove what `recycling_postponed` has added. Without a limit, gunicorn itself uses `sys.maxsize`.
-    return not worker.alive or worker.nr >= (worker.max_requests % sys.maxsize or sys.maxsize)
-
-
-@contextmanager
-def recycling_postponed() -> Iterator[None]:
-    """Keep gunicorn's `max_requests` from ending this worker until the last of these blocks has ended.
-
-    gunicorn replaces a worker only after it has exited, so a worker that waited for a run would stall the server.
-    """
-    if (worker := gunicorn_worker()) is None:
-        yield
-        return
-    with _recycling.lock:
-        worker.max_requests += sys.maxsize
-    try:
-        yield
-    finally:
-        with _recycling.lock:
-            worker.max_requests -= sys.maxsize
-            if worker.alive and worker.nr >= worker.max_requests:
-                # It takes no more runs, and gunicorn would notice the limit only at the next request.
-                worker.log.info("Autorestarting worker after its scheduled jobs have finished.")
-                os.kill(os.getpid(), signal.SIGTERM)
+def _runs_werkzeug_reloader() -> bool:
+    """Return whether Werkzeug's reloader has started in this process. It is the only part that handles SIGTERM."""
+    return str(getattr(signal.getsignal(signal.SIGTERM), "__module__", "")).startswith("werkzeug.")

@@ -37,6 +37,8 @@ _REMEMBERED_MAX = 1000
 _BLOCKED_SECONDS = 1.0
 _DROPPED = "%d messages were dropped because a log handler was too slow."
 
+_loggers: set[logging.Logger] = set()
+
 
 class Log:
     """A non-blocking version of `logging.getLogger(name)`. Pass immutable arguments, because they are formatted later.
@@ -102,7 +104,14 @@ def blocking_logger(name: str) -> logging.Logger:
     """Return a regular logger that escapes control characters, for threads that can afford to block in a handler."""
     logger = logging.getLogger(name)
     logger.addFilter(_escape)
+    _loggers.add(logger)
     return logger
+
+
+def enable_all() -> None:
+    """Undo `disable_existing_loggers` for coord's loggers."""
+    for logger in list(_loggers):
+        logger.disabled = False
 
 
 def clean_up(log: Log, *steps: Callable[[], object]) -> None:

@@ -31,11 +31,15 @@ def is_worker() -> bool:
     return (api := _api()) is not None and bool(api.worker_id())
 
 
-def is_loading() -> bool:
-    """Return whether this worker is still loading the application. uWSGI runs a `--wsgi-file` without importing it."""
-    if not is_worker() or not (api := _api()).masterpid():  # only a master keeps the list of workers
-        return False
-    return not api.workers()[api.worker_id() - 1]["apps"]
+def has_loaded() -> bool | None:
+    """Return whether this worker has loaded the application, or None if that is unknown.
+
+    uWSGI runs a `--wsgi-file` without importing it.
+    """
+    with suppress(AttributeError, LookupError):
+        if is_worker() and (api := _api()).masterpid():  # only a master keeps the list of workers
+            return bool(api.workers()[api.worker_id() - 1]["apps"])
+    return None
 
 
 def is_master() -> bool:
@@ -47,7 +51,7 @@ def is_master() -> bool:
 
 def forks_without_hooks() -> bool:
     """Return whether a thread in this process could make uWSGI's workers hang."""
-    return is_master() and not _api().opt.get("py-call-uwsgi-fork-hooks")
+    return is_master() and not getattr(_api(), "opt", {}).get("py-call-uwsgi-fork-hooks")
 
 
 def check_thread_support() -> None:

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
+import signal
+
 import coord.aio
 from coord._features.calls.caller import Caller, caller_of
+from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
+from coord._platform import frameworks, uwsgi
+from coord._platform.logs import Log
+
+_log = Log("coord.host")
 
 Handle = Coordinator | coord.aio.Coordinator
 
@@ -17,9 +24,26 @@ def restartable(here: Handle) -> Coordinator:
     return sync
 
 
-def serve_in_background(caller: Caller) -> None:
+def asynchronous(here: Handle) -> coord.aio.Coordinator:
+    return here if isinstance(here, coord.aio.Coordinator) else coord.aio.Coordinator(here)
+
+
+def serve_in_background(caller: Caller, evidence: Evidence = Evidence.STARTED) -> None:
     """Make this process serve. Connects and retries on a thread, so that the application runs without the group."""
-    caller.serving.request()
+    caller.serving.request(evidence)
     if caller.starter is not None:
         caller.starter.reopen()
         caller.starter.connect_soon()
+
+
+def check_sigterm(caller: Caller) -> None:
+    """Warn if SIGTERM kills this worker immediately, as under waitress and Hypercorn."""
+    if not caller.declares_work or caller.serving.wanted is False or frameworks.is_test_run():
+        return
+    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL and not uwsgi.is_host():  # uWSGI's handler is in C
+        _log.warning(
+            "%s runs background work in a process that does not handle SIGTERM, so a shutdown may interrupt that work. "
+            "Set COORD_SERVE=0 for the server, and run `coord worker` beside it. If the server has only one process, "
+            "you can pass stop_on_sigterm=True to from_env instead.",
+            caller.name,
+        )

@@ -1,4 +1,4 @@
-"""The plugins for ASGI applications: `lifespan` for FastAPI and Starlette, and `with_lifespan` for any other.
+"""The plugin for ASGI applications: `Middleware`, and its older forms `lifespan` and `with_lifespan`.
 
 After a graceful shutdown, uvicorn terminates its process with the signal that it received. That skips Python's exit
 handlers, so only the lifespan can let coord's running work finish.
@@ -6,29 +6,141 @@ handlers, so only the lifespan can let coord's running work finish.
 
 from __future__ import annotations
 
-import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable
+import asyncio
+import sys
+import warnings
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextvars import ContextVar
 from inspect import isawaitable
 from typing import Any
 
-import coord.aio
-from coord._features import finishing
-from coord._features.calls.caller import caller_of
-from coord._platform.event_loops import outcome_of
+from coord._features.calls.caller import Caller, caller_of
+from coord._features.calls.serving import Evidence
+from coord._platform import frameworks
+from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS
-from coord.aio.bridge import bridge_of, spawn
-from coord.contrib._plugin import Handle, restartable, serve_in_background
+from coord.aio.bridge import bridge_of
+from coord.contrib._asgi_lifespan import Application as Application
+from coord.contrib._asgi_lifespan import Relay, Steps
+from coord.contrib._plugin import Handle, asynchronous, restartable, serve_in_background
 
 _log = Log("coord.host")
 
-Application = Callable[[Any, Any, Any], Awaitable[None]]
 Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
+
+#: Seconds for which `with_lifespan` delays the server's startup to detect a wrong setting.
+_CONNECT_SECONDS = 3.0
+#: The client address that httpx's ASGITransport reports.
+_HTTPX_CLIENT = ("127.0.0.1", 123)
+#: The coordinators whose lifespan an outer middleware handles. Only that one surrounds all of the application's code.
+_handled: ContextVar[tuple[Caller, ...]] = ContextVar("coord.lifespans", default=())
+
+
+class Middleware:
+    """Runs the background work of `here` in the workers of any ASGI server.
+
+    In FastAPI and Starlette, call `app.add_middleware(Middleware, here=here)`. Otherwise wrap the outermost
+    application: `application = Middleware(application, here)`.
+
+    The work starts after the application's own startup, and gets 20 s to finish before its shutdown. Both can use
+    `here`. Without lifespan events, the work starts with the first request at the latest. If the group is unavailable,
+    the worker logs a warning and keeps retrying. Tests run no work, except inside `coord.testing.in_memory`.
+    """
+
+    def __init__(self, app: Application, here: Handle) -> None:
+        """Wrap `app`. Never blocks. Raises TypeError unless `here` comes from `from_env` or `open`."""
+        self._check(here)
+        #: The wrapped application.
+        self.app = app
+        self._here = asynchronous(here)
+        self._caller = caller_of(here)
+        # Daphne sends no lifespan events, but runs on Twisted. Under another server, the reactor never starts.
+        if hasattr(reactor := sys.modules.get("twisted.internet.reactor"), "callWhenRunning"):
+            self._follow(reactor)
+
+    def _check(self, here: Handle) -> None:
+        restartable(here)
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        if scope["type"] == "lifespan" and self._caller not in _handled.get():
+            token = _handled.set((*_handled.get(), self._caller))
+            try:
+                await Relay(self._steps(scope), receive, send).run(self.app, scope)
+            finally:
+                _handled.reset(token)
+            return
+        bridge_of(self._here).callbacks.bind()
+        if scope["type"] != "lifespan" and self._caller.serving.evidence < Evidence.REQUESTS and _is_real(scope):
+            self._serve_without_lifespan()
+        await self.app(scope, receive, send)
+
+    def _steps(self, scope: Any) -> Steps:
+        serving = self._caller.serving
+        return Steps(self._here, serves=_is_real(scope) or serving.always or bool(serving.wanted))
+
+    def _serve_without_lifespan(self) -> None:
+        caller = self._caller
+        has_own_start = caller.serving.evidence is Evidence.STARTED
+        serve_in_background(caller, Evidence.REQUESTS)
+        if caller.serving.wanted is not False and caller.declares_work and not (has_own_start or _has_reactor()):
+            _log.warning(
+                "%s has received no lifespan events, so its background work has waited for this first request, and a "
+                "shutdown may interrupt it. If a router such as that of Channels drops these events, wrap the router "
+                "in coord.contrib.asgi.Middleware. Otherwise enable the server's lifespan, or use `coord worker`.",
+                caller.name,
+            )
+
+    def _follow(self, reactor: Any) -> None:
+        """Serve while Twisted's reactor runs."""
+        from twisted.internet.defer import Deferred
+
+        steps = Steps(self._here, serves=True)
+
+        def start() -> None:
+            if running_event_loop() is not None and not frameworks.is_test_run():
+                bridge_of(self._here).callbacks.bind()
+                steps.serve()
+                reactor.addSystemEventTrigger("before", "shutdown", finish)
+
+        def finish() -> Any:
+            return Deferred.fromFuture(asyncio.ensure_future(steps.finish()))
+
+        reactor.callWhenRunning(reactor.callLater, 0, start)  # the event loop starts after the reactor
+
+
+def _has_reactor() -> bool:
+    return bool(getattr(sys.modules.get("twisted.internet.reactor"), "running", False))
+
+
+def _is_real(scope: Any) -> bool:
+    """Return whether a server has sent `scope`. Unlike servers, most test clients omit the version of ASGI."""
+    is_from_server = "version" in scope.get("asgi", ()) and scope.get("client") != _HTTPX_CLIENT
+    return is_from_server and not frameworks.is_test_run()
+
+
+class _WithLifespan(Middleware):
+    def _check(self, here: Handle) -> None:
+        """Accept a Node and a Client too."""
+
+    def _steps(self, scope: Any) -> Steps:
+        return Steps(self._here, serves=_serves_even_in_tests(self._caller), connect_seconds=_CONNECT_SECONDS)
+
+
+def with_lifespan(application: Application, coordinator: Handle) -> Application:
+    """Wrap `application` like `Middleware`, which new code should use.
+
+    There are two differences. The server's startup waits up to 3 s for the coordinator, and fails after an error that
+    retrying cannot fix. A test that runs the lifespan outside `in_memory` runs the real work, with a warning.
+    """
+    return _WithLifespan(application, coordinator)
 
 
 def lifespan(here: Handle, own: Lifespan | None = None) -> Lifespan:
     """Return a lifespan that runs the background work of `here`: `FastAPI(lifespan=lifespan(here))`.
+
+    New code should use `Middleware`, which also surrounds the lifespans of included routers, and needs no lifespan
+    events. A test that runs this lifespan outside `in_memory` runs the real work, with a warning.
 
     own: the application's own lifespan, whose state is passed on. It can use `here` at both ends. Background work
         starts after its startup, and gets 20 s to finish before its shutdown. With None, the application's `on_event`
@@ -37,29 +149,30 @@ def lifespan(here: Handle, own: Lifespan | None = None) -> Lifespan:
     If the group is unavailable, the worker logs a warning and keeps retrying. Raises TypeError unless `here` comes from
     `from_env` or `open`.
     """
-    caller, handle = caller_of(restartable(here)), _async(here)
+    caller = caller_of(restartable(here))
+    handle = asynchronous(here)
     if own is not None and not callable(own):
         raise TypeError(f"own={own!r} is not a lifespan. Pass the function, without calling it.")
+    inner = own or _event_handlers
 
     @asynccontextmanager
     async def run(app: Any) -> AsyncIterator[Any]:
-        bridge_of(handle).callbacks.bind(replace=True)
-        caller.serving.suspend("the application is starting")
+        if caller in _handled.get():
+            bridge_of(handle).callbacks.bind(replace=True)
+            async with inner(app) as state:
+                yield state
+            return
+        steps = Steps(handle, serves=_serves_even_in_tests(caller))
         try:
-            if caller.starter is not None:
-                await outcome_of(spawn(caller.starter.reopen))  # tests run the lifespan repeatedly
-            async with (own or _event_handlers)(app) as state:
-                caller.serving.suspend("")
-                serve_in_background(caller)
+            await steps.prepare()
+            async with inner(app) as state:
+                steps.serve()
                 try:
                     yield state
                 finally:
-                    caller.serving.suspend("the application is stopping")
-                    if caller.loop is not None and not caller.start_pending:
-                        await bridge_of(handle).end_work(finishing.finish, caller, FINISH_SECONDS)
+                    await steps.finish()
         finally:
-            await handle.stop()
-            caller.serving.suspend("")
+            await steps.stop()
 
     return run
 
@@ -78,46 +191,17 @@ async def _event_handlers(app: Any) -> AsyncIterator[None]:
     await call("on_shutdown")
 
 
-def _async(here: Handle) -> coord.aio.Coordinator:
-    return here if isinstance(here, coord.aio.Coordinator) else coord.aio.Coordinator(here)
-
-
-def with_lifespan(application: Application, coordinator: Handle) -> Application:
-    """Return an ASGI application that starts `coordinator` with the server, and stops it at shutdown.
-
-    `coordinator` must come from `from_env` or `open`. If it cannot start, the server's startup fails. `application`
-    receives no lifespan events, so use `lifespan` instead if it has its own.
-    """
-    here, is_first = _async(coordinator), True
-
-    async def wrapped(scope: Any, receive: Any, send: Any) -> None:
-        nonlocal is_first
-        was_first, is_first = is_first, False
-        if scope["type"] != "lifespan":
-            if was_first:
-                _without_lifespan(here)
-            await application(scope, receive, send)
-            return
-        for step in here.start, here.stop:
-            event = (await receive())["type"]
-            try:
-                await step()
-            except Exception:
-                # A server takes an exception to mean that lifespans are not supported, and would continue.
-                await send({"type": f"{event}.failed", "message": traceback.format_exc()})
-                return
-            await send({"type": f"{event}.complete"})
-
-    return wrapped
-
-
-def _without_lifespan(here: coord.aio.Coordinator) -> None:
-    """Report a request that precedes the startup. It starts no work, because it may come from a test client."""
-    bridge_of(here).callbacks.bind()
-    caller = caller_of(here.sync)
-    if caller.serving.wanted is None and (caller.serving.awaits_request or caller.loop is None):
-        _log.warning(
-            "%s has not started its background work, because the server has sent no lifespan events. Daphne never "
-            "sends them, and a router may drop them. Use a server that does, such as uvicorn, or set COORD_SERVE=1.",
-            caller.name,
+def _serves_even_in_tests(caller: Caller) -> bool:
+    """Return whether an older plugin serves. Existing tests may rely on its work, so they only get a warning."""
+    if caller.serving.always or not frameworks.is_test_run():
+        return True
+    if caller.serving.wanted is None:
+        message = (
+            "This test runs the application's lifespan, which starts coord's background work in the real group. Use "
+            "coord.contrib.asgi.Middleware or coord.testing.in_memory. If the test needs that work, set COORD_SERVE=1."
         )
+        try:
+            warnings.warn(message, RuntimeWarning, stacklevel=1)  # test runners hide the log of a test that passes
+        except RuntimeWarning:  # a filter has made it an error
+            _log.warning(message)
+    return caller.serving.wanted is not False

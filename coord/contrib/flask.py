@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import multiprocessing
-import os
 import threading
 from collections.abc import Callable
 from functools import wraps
@@ -11,10 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 from flask import Blueprint, current_app, request
 
-from coord._platform import frameworks, uwsgi
-from coord.contrib import wsgi
+from coord._features.calls.caller import caller_of
+from coord._platform import forks, frameworks, gunicorn, uwsgi
 from coord.contrib._mount import REFUSED, Mount, check_authorize, user_in
 from coord.contrib._plugin import Handle, restartable
+from coord.contrib._wsgi_start import (
+    REQUEST_SECONDS,
+    on_request,
+    serve_after,
+    serve_in_forked_workers,
+    serve_once_loaded,
+)
 
 if TYPE_CHECKING:
     from flask import Flask
@@ -26,9 +32,9 @@ _GRANIAN = "granian-worker"
 class Coord:
     """A Flask extension that runs the background work of `here` in the server's workers, in an application context.
 
-    A process serves as `coord.contrib.wsgi.serve` describes, if gunicorn, uWSGI, Granian, `flask run` or `app.run()`
-    runs the application. Under any other server, it serves from its first request on. Other programs that create the
-    application, such as tests, commands and Celery, do not serve.
+    A process serves from its first real request on. Under gunicorn, uWSGI, Granian, `flask run` and `app.run()`, it
+    serves without a request, once the application has been created. Other programs that create the application, such
+    as tests, commands and Celery, do not serve.
     """
 
     def __init__(self, here: Handle, app: Flask | None = None) -> None:
@@ -36,18 +42,23 @@ class Coord:
 
         Raises TypeError unless `here` comes from `coord.from_env` or `coord.open`.
         """
-        self._here, self._serves_in = restartable(here), 0
+        self._caller = caller_of(restartable(here))
+        #: The coordinator.
+        self.here = here
         if app is not None:
             self.init_app(app)
 
     def init_app(self, app: Flask) -> None:
         """Register the extension. Background work runs in the context of the latest `app`. Never blocks."""
-        self._app, app.extensions["coord"] = app, self
-        self._here.wrap_work(self._app_context)
+        self._app = app
+        app.extensions["coord"] = self
+        self.here.wrap_work(self._app_context)
         app.run = self._serving(app.run)
-        app.before_request(self._on_request)
+        # Unlike a `before_request` function, this runs even if an earlier one returns a response.
+        app.url_value_preprocessor(self._on_request)
+        serve_in_forked_workers(self._caller)
         if _is_server():
-            self._serve()
+            serve_once_loaded(self._caller, REQUEST_SECONDS)
 
     def _app_context(self, work: object) -> Any:
         return self._app.app_context()
@@ -55,19 +66,13 @@ class Coord:
     def _serving(self, run: Callable[..., None]) -> Callable[..., None]:
         @wraps(run)
         def serve_and_run(*arguments: Any, **keywords: Any) -> None:
-            self._serve()
+            serve_after(self._caller, [], forks.SETTLE_SECONDS)  # `run` may start a reloader
             run(*arguments, **keywords)
 
         return serve_and_run
 
-    def _on_request(self) -> None:
-        if "SERVER_SOFTWARE" in request.environ:  # a test client does not set it
-            self._serve()
-
-    def _serve(self) -> None:
-        if self._serves_in != os.getpid():
-            self._serves_in = os.getpid()
-            wsgi.serve(self._here)
+    def _on_request(self, endpoint: object, values: object) -> None:
+        on_request(self._caller, request.environ)
 
 
 def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) -> Blueprint:
@@ -103,8 +108,7 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
 
 def _is_server() -> bool:
     return (
-        frameworks.master() is not None
-        or frameworks.gunicorn_worker() is not None
+        gunicorn.is_worker()
         or uwsgi.is_worker()
         or frameworks.flask_command() == "run"
         or _GRANIAN in (multiprocessing.current_process().name, threading.current_thread().name)

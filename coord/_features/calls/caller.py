@@ -23,7 +23,7 @@ from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.serving import Serving
 from coord._features.calls.status import Status
-from coord._platform import forks, frameworks
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
@@ -160,6 +160,8 @@ class Caller:
         #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
         self.runs_recovery = True
         self.serving = Serving()
+        #: The application has declared a schedule, a leader hook or a shard function.
+        self.declares_work = False
         self._reset()
 
     def rename(self, name: str, owner: str) -> None:
@@ -204,6 +206,7 @@ class Caller:
             A forked child attaches in the background for such work.
         served: the work runs only in a process that serves. See `coord._features.calls.serving`.
         """
+        self.declares_work |= served
         if self.loop is not None and not self.start_pending:
             act(self.running_loop())
             return
@@ -228,11 +231,10 @@ class Caller:
         work, starter, serving = self.activities(served=True), self.starter, self.serving
         if not work or serving.always or (starter is not None and not starter.is_idle):
             return
-        if starter is None or not serving.explicit:
-            serving.report_unstarted(self.name, work)
-        elif serving.exemption() is None or frameworks.role() is None:
-            # Connecting does not make this handle serve, and lets it ask the group whether another process does.
+        if starter is not None and serving.explicit and serving.exemption() is None:
             starter.connect_soon()
+        else:
+            serving.report_unstarted(self.name, work)
 
     def activities(self, *, served: bool) -> list[str]:
         """Return the names of the activities that are waiting for the coordinator to start. See `when_started`."""

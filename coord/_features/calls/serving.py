@@ -11,6 +11,7 @@ import math
 import os
 import random
 from collections.abc import Callable
+from enum import IntEnum, auto
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
@@ -30,6 +31,20 @@ UNSERVED_SECONDS = 15.0
 _CHILD_SECONDS = 3.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
+
+
+class Evidence(IntEnum):
+    """Why a process should serve, from the weakest reason to the strongest."""
+
+    NONE = auto()
+    #: It has loaded an application with a plugin, or has COORD_SERVE=1. Both are true of a server's master too.
+    LOADED = auto()
+    #: The application has called `start`. A reloader runs that code too.
+    STARTED = auto()
+    #: It handles real requests.
+    REQUESTS = auto()
+    #: It is `coord worker`, which may share COORD_SERVE=0 with the web server.
+    DEDICATED = auto()
 
 
 class Exemption(NamedTuple):
@@ -63,8 +78,10 @@ class Serving:
         self.argument: bool | None = None
         #: Serve only after `request`, or if COORD_SERVE is set. This is the rule of `coord.from_env`.
         self.explicit = False
-        #: The process that has called `request`, and why a plugin keeps it from serving for now.
-        self._requested_in, self._suspended = 0, ""
+        #: The arguments of `request`, each with the process that has passed it.
+        self._requests: set[tuple[int, Evidence]] = set()
+        #: Why a plugin keeps this process from serving for now.
+        self._suspended = ""
         #: Set by `coord.testing`, so that results do not depend on the test runner's processes or environment.
         self.always = False
         #: Why `coord.testing` keeps this process from serving, whatever the application or a plugin requests.
@@ -94,9 +111,14 @@ class Serving:
         return self._exemption is None
 
     @property
+    def evidence(self) -> Evidence:
+        this_process = os.getpid()
+        return max((each for pid, each in self._requests.copy() if pid == this_process), default=Evidence.NONE)
+
+    @property
     def awaits_request(self) -> bool:
         """Whether this process has yet to be told to serve, although its coordinator may be running."""
-        return self.explicit and self._requested_in != os.getpid()
+        return self.explicit and self.evidence is Evidence.NONE
 
     @property
     def wanted(self) -> bool | None:
@@ -106,12 +128,13 @@ class Serving:
         except ConfigurationError:  # it was changed after the constructor, and this may be the loop's thread
             return None
 
-    def request(self) -> None:
+    def request(self, evidence: Evidence = Evidence.STARTED) -> None:
         """Tell this process to serve. A forked child does not inherit the request. Never blocks."""
-        if not self.awaits_request:
+        if evidence <= self.evidence:
             return
-        self._requested_in = os.getpid()
-        if self.wanted is not False and (master := frameworks.master()) is not None:
+        self._requests.add((os.getpid(), evidence))
+        is_start = self.explicit and evidence is Evidence.STARTED
+        if is_start and self.wanted is not False and (master := frameworks.master()) is not None:
             _log.warning(
                 "The background work will run in the server's master instead of its workers, where a reload cuts it "
                 "off (%s). Replace start() with coord.contrib.wsgi.serve(here).",
@@ -122,19 +145,28 @@ class Serving:
     def expect_start(self, check: Callable[[], None]) -> None:
         """Call the method `check` once the coordinator should have started. Safe in a fork hook."""
         is_wanted = self.explicit and self.wanted
-        if self.expects_start or self.always or uwsgi.forks_without_hooks() or (frameworks.is_pytest and not is_wanted):
+        if self.expects_start or self.always or uwsgi.forks_without_hooks() or frameworks.is_dedicated_worker:
             return
-        self.expects_start, find = True, WeakMethod(check)
+        if frameworks.is_test_run() and not is_wanted:
+            return
+        self.expects_start = True
+        find = WeakMethod(check)
         # A short script ends sooner, and stays quiet.
         forks.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, lambda: (find() or bool)())
 
     def report_unstarted(self, name: str, work: list[str]) -> None:
-        if self.exemption() is None:
+        """Warn unless this process is known not to be a worker. Asking the group could take a test run there."""
+        if self.explicit:
+            may_be_worker = not self._suspended and self.wanted is not False and frameworks.role() is None
+        else:
+            may_be_worker = self.exemption() is None
+        if may_be_worker and not frameworks.is_test_run():
             _log.warning(
-                "%s declares %s, but runs none of this work, because its coordinator has not started. Call start() "
-                "when the application is loaded, or use a plugin from coord.contrib. If only other processes should "
-                "run the work, set COORD_SERVE=0.",
-                *(name, ", ".join(work)),
+                "%s declares %s, but runs none of this work, because its coordinator has not started. Use a plugin "
+                "from coord.contrib, which may wait for the first request, or call start(). If only other processes "
+                "should run the work, set COORD_SERVE=0.",
+                name,
+                ", ".join(work),
             )
 
     def suspend(self, reason: str) -> None:
@@ -150,10 +182,12 @@ class Serving:
         """Return why this process does not serve, or None if it serves."""
         if reason := self.disabled or self._suspended:
             return Exemption(reason)
-        if self.always:
+        if self.always or self.evidence is Evidence.DEDICATED:
             return None
         if (wanted := self.wanted) is False:
             return Exemption("COORD_SERVE=0 is set" if variables.text("serve") else "it has serve=False")
+        if self.evidence is Evidence.REQUESTS:
+            return None
         if self.explicit:
             return self._explicit_exemption(wanted)
         if wanted:
@@ -166,8 +200,7 @@ class Serving:
         return Exemption(role.reason, seconds, hands_back=role.kind == "master")
 
     def _explicit_exemption(self, wanted: bool | None) -> Exemption | None:
-        # A reloader runs the same code as its child, and the variable reaches every process of a server.
-        excluded = ("supervisor", "master", "child") if self.awaits_request else ("supervisor",)
+        excluded = ("supervisor",) if self.evidence is Evidence.STARTED else ("supervisor", "master", "child")
         if (role := frameworks.role()) and role.kind in excluded:
             return Exemption(role.reason)
         if self.awaits_request and not wanted:

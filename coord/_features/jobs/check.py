@@ -21,7 +21,7 @@ from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import gate_notice
 from coord._features.work import Work, WorkCall
-from coord._platform.frameworks import is_due_for_recycling, recycling_postponed
+from coord._platform.gunicorn import is_due_for_recycling, recycling_postponed
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable

@@ -17,7 +17,7 @@ from coord._features.jobs.definition import Schedule
 from coord._features.jobs.presence import Followed, Roster, value_of
 from coord._features.jobs.records import retry_path
 from coord._features.jobs.rules import Trigger
-from coord._platform.frameworks import is_due_for_recycling
+from coord._platform.gunicorn import is_due_for_recycling
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 

@@ -5,8 +5,9 @@
 Only servers load those two files, so commands, shells and tests run no background work.
 
 `here` is the project's coordinator: `coord.from_env(**settings.COORD)`. The setting is optional, and its `data_dir`
-defaults to "coord-data" in BASE_DIR. `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server.
-Declare background work in the `jobs` module of an installed app. Its database connections are closed when it ends.
+defaults to "coord-data" in BASE_DIR. `async_here` is the same coordinator for asyncio, whose jobs need an ASGI server
+or `manage.py coord worker`. Declare background work in the `jobs` module of an installed app. Its database connections
+are closed when it ends.
 """
 
 from __future__ import annotations
@@ -17,11 +18,15 @@ from typing import TYPE_CHECKING, Any
 from django.apps import apps as installed_apps  # the name `apps` belongs to the submodule
 from django.core import asgi as django_asgi
 from django.core import wsgi as django_wsgi
+from django.core.handlers.wsgi import WSGIHandler
+from django.core.signals import request_started
 
 import coord
 import coord.aio
+from coord._features.calls.caller import caller_of
 from coord._platform import forks, frameworks
-from coord.contrib import asgi, wsgi
+from coord.contrib import asgi
+from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded
 from coord.contrib.django._connections import close_pools, closing_connections, forget_pools
 from coord.contrib.django._settings import from_settings
 from coord.errors import ConfigurationError
@@ -58,17 +63,24 @@ def get_wsgi_application() -> Any:
     installed.
     """
     application = django_wsgi.get_wsgi_application()
-    wsgi.serve(_prepare().sync)
+    caller = caller_of(_prepare())
+    request_started.connect(_on_request, WSGIHandler)  # the test client has another handler
+    serve_in_forked_workers(caller)
+    serve_once_loaded(caller, REQUEST_SECONDS)
     return application
 
 
+def _on_request(environ: dict[str, Any] | None = None, **details: object) -> None:
+    on_request(caller_of(_handle()), environ or {})
+
+
 def get_asgi_application() -> asgi.Application:
-    """Return Django's ASGI application, with a lifespan that runs the background work.
+    """Return Django's ASGI application, inside `coord.contrib.asgi.Middleware`. Does not block.
 
     Raises ConfigurationError if the app is not installed.
     """
     application = django_asgi.get_asgi_application()
-    return asgi.with_lifespan(application, _prepare())
+    return asgi.Middleware(application, _prepare())
 
 
 def _prepare() -> coord.aio.Coordinator:

@@ -24,7 +24,6 @@ LISTED = {
         "_target": "_target_module",
         "_inheriting": "_is_importing_main",
         "_initializing": "is_importing",
-        "werkzeug._reloader": "_has_werkzeug_reloader",
     },
     f"{PARTICIPANTS}/asyncpg_driver.py": {"_con": "_without_proxy"},
     f"{PARTICIPANTS}/django.py": {"_from_testcase": "_is_from_test_case"},

@@ -105,20 +105,44 @@ def test_a_wrong_variable_is_not_blamed_on_the_settings(project):
     assert printed.splitlines()[-1].endswith("COORD_VOTERS must be an integer, got 'three'")
 
 
-def test_a_server_without_lifespan_events_is_reported(project):
+def test_a_server_without_lifespan_events_serves_and_is_reported(project):
     source = """
-from coord.contrib.django import get_asgi_application
+from coord.contrib.django import get_asgi_application, here
+
+elected = []
+here.on_leader(elected.append)
 
 async def request(application):
     inbox = asyncio.Queue()
     inbox.put_nowait({"type": "http.request"})
-    await application({"type": "http", "method": "GET", "path": "/", "headers": []}, inbox.get, asyncio.Queue().put)
+    scope = {"type": "http", "asgi": {"version": "3.0"}, "method": "GET", "path": "/", "headers": []}
+    await application(scope, inbox.get, asyncio.Queue().put)
 
 application = get_asgi_application()
 for _ in range(2):
     asyncio.run(request(application))
+until(lambda: elected)
 """
-    assert project.script(source).count("has sent no lifespan events") == 1
+    assert project.script(source).count("has received no lifespan events") == 1
+
+
+def test_a_script_serves_from_its_first_real_request(project):
+    source = """
+import django.test
+from coord.contrib.django import get_wsgi_application, here
+
+import coord.contrib.django
+coord.contrib.django.REQUEST_SECONDS = 999
+elected = threading.Event()
+here.on_leader(lambda leadership: elected.set())
+application = get_wsgi_application()
+django.test.Client().get("/")
+with here.lock("migrate"):
+    assert not elected.wait(1.5)
+application(django.test.RequestFactory().get("/", SERVER_SOFTWARE="Apache").environ, print)
+until(elected.is_set)
+"""
+    project.script(source)
 
 
 WORK = """
@@ -183,6 +207,9 @@ def test_an_async_job_under_wsgi_is_reported(project):
     source = """
 import logging
 from coord.contrib.django import async_here, get_wsgi_application
+
+import coord.contrib.django
+coord.contrib.django.REQUEST_SECONDS = 0
 
 @async_here.schedule("job", 1)
 async def job():

@@ -45,21 +45,6 @@ def test_prometheus_client(monkeypatch):
     assert collector._is_free(registry) and collector._collectors_of(registry) == []
 
 
-WERKZEUG = """
-import subprocess, flask, werkzeug.serving
-from coord._platform.frameworks import _has_werkzeug_reloader
-
-print(_has_werkzeug_reloader())
-subprocess.call = lambda *arguments, **keywords: print(_has_werkzeug_reloader()) or 0
-werkzeug.serving.run_simple("127.0.0.1", 0, flask.Flask("app"), use_reloader=True)
-"""
-
-
-def test_werkzeug():
-    with relies_on("module werkzeug._reloader", frameworks._has_werkzeug_reloader):
-        assert subprocess.check_output([sys.executable, "-c", WERKZEUG], text=True).split() == ["False", "True"]
-
-
 def test_pyzmq(monkeypatch):
     with relies_on("package zmq.backend.cython", link._extension_path):
         assert link._extension_path().endswith(".so")

@@ -19,7 +19,7 @@ if not PLUGINS:
 elif "DJANGO_SETTINGS_MODULE" in os.environ:
     from coord.contrib.django import here
 else:
-    here = coord.from_env(data_dir=DATA)
+    here = coord.from_env(data_dir=DATA, stop_on_sigterm="STOP_ON_SIGTERM" in os.environ)
 
 if DATA.with_name("edited.py").exists():  # a module that a test edits to trigger a reloader
     sys.path.append(str(DATA.parent))

@@ -1,8 +1,8 @@
-"""The entry point for uvicorn, and for gunicorn's uvicorn worker."""
+"""The entry point for ASGI servers."""
 
 from starlette.applications import Starlette
 
 from coord.contrib import asgi
 from serving.application import PLUGINS, here
 
-app = Starlette(lifespan=asgi.lifespan(here)) if PLUGINS else asgi.with_lifespan(Starlette(), here)
+app = asgi.Middleware(Starlette(), here) if PLUGINS else asgi.with_lifespan(Starlette(), here)

@@ -96,11 +96,9 @@ def test_a_child_inherits_neither_start_nor_the_variable_of_its_pool_and_has_no_
     assert script(directory, CHILD, kind).split() == ["waited", "True"]
 
 
-def test_a_handle_that_is_never_used_reports_its_work_until_another_process_serves(
-    here, directory, monkeypatch, caplog
-):
-    monkeypatch.setattr(frameworks, "is_pytest", False)
+def test_a_connected_handle_reports_its_work_until_another_process_serves(here, directory, caplog):
     ran = declare(here)
+    here.config.get("key")
     until(lambda: UNSERVED in caplog.text)
     with coord.from_env(data_dir=directory, registry=None) as worker:
         served = declare(worker)
@@ -111,12 +109,13 @@ def test_a_handle_that_is_never_used_reports_its_work_until_another_process_serv
 @pytest.mark.parametrize(
     "make",
     [
+        lambda directory: coord.from_env(data_dir=directory),
         lambda directory: coord.open(data_dir=directory, lazy=True),
         lambda directory: coord.aio.open(data_dir=directory).sync,
         lambda directory: coord.Client([f"ipc://{directory}/member"]),
     ],
 )
-def test_any_other_coordinator_that_never_starts_logs_a_warning(directory, monkeypatch, caplog, make):
+def test_a_coordinator_that_never_starts_logs_a_warning(directory, monkeypatch, caplog, make):
     monkeypatch.setattr(frameworks, "is_pytest", False)
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.1)
     here = make(directory)

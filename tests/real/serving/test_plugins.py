@@ -163,6 +163,7 @@ def test_flask_serves_from_the_first_real_request_on_an_unknown_server(here, out
     Coord(here, app)
     here.on_leader(lambda leadership: names.append(flask.current_app.name))
     app.test_client().get("/")
+    here.config.get("key")
     until(lambda: "No process serves" in caplog.text)
     assert not names
     app.test_client().get("/", environ_base={"SERVER_SOFTWARE": "waitress"})

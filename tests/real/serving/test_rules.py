@@ -15,7 +15,7 @@ from prometheus_client import CollectorRegistry
 import coord
 from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
-from coord._platform import frameworks
+from coord._platform import frameworks, gunicorn
 from frameworks.server import run
 from support.waiting import until
 
@@ -76,8 +76,8 @@ def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypat
 def test_a_gunicorn_master_serves_only_until_a_worker_does(directory, monkeypatch):
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
     monkeypatch.setattr(serving, "_CHECK_SECONDS", 0.2)
-    monkeypatch.setattr(frameworks, "_is_under_gunicorn", lambda: True)
-    monkeypatch.setattr(frameworks, "_instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
+    monkeypatch.setattr(gunicorn, "is_host", lambda: True)
+    monkeypatch.setattr(gunicorn, "instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
     with coord.open(data_dir=directory, registry=None, process="master") as master:
         ran = declare(master)
         until(lambda: len(ran) == 3)

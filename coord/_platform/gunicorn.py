@@ -1,0 +1,85 @@
+"""Support for gunicorn, whose documented hooks are available only to its configuration file.
+
+This module reads undocumented attributes. If one is missing, coord treats gunicorn like an unknown server.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from coord._platform import forks
+from coord._platform.instances import instances
+
+_recycling = forks.ForkGuard()
+
+
+def is_host() -> bool:
+    """Return whether gunicorn runs this process, or the process that has forked it. Safe in a fork hook."""
+    return "gunicorn.arbiter" in sys.modules and os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn")
+
+
+def master_reason() -> str:
+    """Return a clause for log messages if this process is gunicorn's master, or else ""."""
+    for arbiter in instances("gunicorn.arbiter", "Arbiter") if is_host() and _worker() is None else ():
+        # The arbiter has no `pid` while it preloads the application.
+        if getattr(arbiter, "pid", os.getpid()) == os.getpid():
+            # The reasons differ so that a fallback during a slow preload ends when the workers start.
+            has_workers = getattr(arbiter, "WORKERS", True)
+            return "it is gunicorn's master" if has_workers else "gunicorn's master has no workers yet"
+    return ""
+
+
+def _worker(*attributes: str) -> Any:
+    """Return gunicorn's object for this worker, or None if there is no such object with all of `attributes`."""
+    for worker in instances("gunicorn.workers.base", "Worker") if is_host() else ():
+        if getattr(worker, "pid", None) == os.getpid() and all(hasattr(worker, name) for name in attributes):
+            return worker
+    return None
+
+
+def is_worker() -> bool:
+    return _worker() is not None
+
+
+def has_loaded() -> bool | None:
+    """Return whether this worker has loaded the application, or None if that is unknown."""
+    return getattr(_worker(), "booted", None)
+
+
+def _recycled_worker() -> Any:
+    return _worker("alive", "nr", "max_requests", "log")
+
+
+def is_due_for_recycling() -> bool:
+    """Return whether this is a gunicorn worker that is exiting, or that has handled its `max_requests`."""
+    if (worker := _recycled_worker()) is None:
+        return False
+    # Remove what `recycling_postponed` has added. Without a limit, gunicorn itself uses `sys.maxsize`.
+    return not worker.alive or worker.nr >= (worker.max_requests % sys.maxsize or sys.maxsize)
+
+
+@contextmanager
+def recycling_postponed() -> Iterator[None]:
+    """Keep gunicorn's `max_requests` from ending this worker until the last of these blocks has ended.
+
+    gunicorn replaces a worker only after it has exited, so a worker that waited for a run would stall the server.
+    """
+    if (worker := _recycled_worker()) is None:
+        yield
+        return
+    with _recycling.lock:
+        worker.max_requests += sys.maxsize
+    try:
+        yield
+    finally:
+        with _recycling.lock:
+            worker.max_requests -= sys.maxsize
+            if worker.alive and worker.nr >= worker.max_requests:
+                # It takes no more runs, and gunicorn would notice the limit only at the next request.
+                worker.log.info("Autorestarting worker after its scheduled jobs have finished.")
+                os.kill(os.getpid(), signal.SIGTERM)

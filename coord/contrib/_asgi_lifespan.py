@@ -1,0 +1,138 @@
+"""Places the background work inside an ASGI application's own lifespan."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any
+
+import coord.aio
+from coord._features import finishing
+from coord._features.calls.caller import caller_of
+from coord._features.calls.serving import Evidence
+from coord._platform.event_loops import outcome_of
+from coord._platform.logs import Log
+from coord._platform.shutdown import FINISH_SECONDS
+from coord.aio.bridge import bridge_of, spawn
+from coord.contrib._plugin import check_sigterm, serve_in_background
+from coord.errors import Unavailable
+
+_log = Log("coord.host")
+
+Application = Callable[[Any, Any, Any], Awaitable[None]]
+
+
+class Steps:
+    """coord's steps in one lifespan, in their order. The application can use the coordinator until `stop`."""
+
+    def __init__(self, here: coord.aio.Coordinator, *, serves: bool, connect_seconds: float = 0.0) -> None:
+        """connect_seconds: how long `prepare` waits for an error that retrying cannot fix."""
+        self._here = here
+        self._caller = caller_of(here)
+        self._serves = serves
+        self._connect_seconds = connect_seconds
+
+    async def prepare(self) -> None:
+        """Hold the work back during the application's startup."""
+        bridge_of(self._here).callbacks.bind(replace=True)
+        self._caller.serving.suspend("the application is starting")
+        if self._caller.starter is None:
+            await self._here.start()  # a Node or a Client cannot start in the background
+            return
+        await outcome_of(spawn(self._caller.starter.reopen))  # tests run the lifespan repeatedly
+        if self._serves and self._connect_seconds:
+            with suppress(Unavailable):
+                await bridge_of(self._here).await_start(self._connect_seconds)
+
+    def serve(self) -> None:
+        self._caller.serving.suspend("")
+        if self._serves:
+            serve_in_background(self._caller, Evidence.REQUESTS)
+            check_sigterm(self._caller)
+
+    async def finish(self) -> None:
+        """Wait for the running work, before the application's shutdown."""
+        caller = self._caller
+        caller.serving.suspend("the application is stopping")
+        if caller.loop is not None and not caller.start_pending:
+            await bridge_of(self._here).end_work(finishing.finish, caller, FINISH_SECONDS)
+
+    async def stop(self) -> None:
+        await self._here.stop()
+        self._caller.serving.suspend("")
+
+
+class _State(Enum):
+    #: The application has not received the startup event.
+    NEW = auto()
+    STARTING = auto()
+    RUNNING = auto()
+    STOPPING = auto()
+    ENDED = auto()
+
+
+class Relay:
+    """Passes the lifespan events between a server and an application, and answers for an application that does not."""
+
+    def __init__(self, steps: Steps, receive: Any, send: Any) -> None:
+        self._steps = steps
+        self._from_server = receive
+        self._to_server = send
+        self._state = _State.NEW
+
+    async def run(self, application: Application, scope: Any) -> None:
+        self._startup_event = await self._from_server()
+        try:
+            await self._steps.prepare()
+        except Exception:
+            await self._fail("startup")
+            return
+        try:
+            await self._call(application, scope)
+            if self._state in (_State.NEW, _State.STARTING):
+                await self._send({"type": "lifespan.startup.complete"})
+            if self._state is _State.RUNNING:
+                await self._receive()
+            if self._state is _State.STOPPING:
+                await self._send({"type": "lifespan.shutdown.complete"})
+        finally:
+            if self._state is not _State.ENDED:
+                await self._steps.stop()
+
+    async def _call(self, application: Application, scope: Any) -> None:
+        try:
+            await application(scope, self._receive, self._send)
+        except Exception:
+            if self._state is _State.ENDED:
+                raise
+            if self._state is _State.STOPPING:
+                await self._fail("shutdown")
+            elif self._state is not _State.NEW:  # that is how an application such as Django's declines the protocol
+                _log.exception("The application's lifespan raised an exception. The server continues without it.")
+
+    async def _fail(self, phase: str) -> None:
+        # A server takes an exception to mean that lifespans are not supported, and would continue.
+        await self._send({"type": f"lifespan.{phase}.failed", "message": traceback.format_exc()})
+
+    async def _receive(self) -> Any:
+        if self._state is _State.NEW:
+            self._state = _State.STARTING
+            return self._startup_event
+        event = await self._from_server()
+        if event["type"] == "lifespan.shutdown":
+            self._state = _State.STOPPING
+            await self._steps.finish()
+        return event
+
+    async def _send(self, event: Any) -> None:
+        if not event["type"].startswith("lifespan."):
+            raise RuntimeError(f"The application answered a lifespan event with {event['type']!r}.")
+        if event["type"] == "lifespan.startup.complete":
+            self._state = _State.RUNNING
+            self._steps.serve()
+        else:
+            self._state = _State.ENDED
+            await self._steps.stop()  # the process may end as soon as the server has this event
+        await self._to_server(event)

@@ -1,0 +1,101 @@
+"""Decides when a WSGI worker starts to serve, since WSGI has no startup event.
+
+The first real request proves that the application has started. A worker serves earlier if coord can observe that the
+server has loaded the application, so that an idle site runs its jobs too.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from coord._features.calls.caller import Caller
+from coord._features.calls.serving import Evidence
+from coord._platform import forks, frameworks, gunicorn, uwsgi
+from coord.contrib._plugin import check_sigterm, serve_in_background
+
+#: Seconds between two checks of whether the server has loaded the application.
+_POLL_SECONDS = 0.05
+#: Seconds that a plugin waits for a request if it cannot observe the end of the application's startup.
+REQUEST_SECONDS = 15.0
+#: The SERVER_SOFTWARE of Flask's and Django's development servers, which users stop with Ctrl-C.
+_DEVELOPMENT_SERVERS = ("Werkzeug", "WSGIServer")
+
+#: The coordinators that have a plugin, each with the process that has loaded the application.
+_loaded_in: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
+
+
+def on_request(caller: Caller, environ: Mapping[str, Any]) -> None:
+    """Serve from now on, unless the request belongs to a test."""
+    evidence = caller.serving.evidence
+    if evidence >= Evidence.REQUESTS or not _is_from_server(environ) or frameworks.is_test_run():
+        return
+    if evidence is Evidence.NONE:
+        serve_in_background(caller, Evidence.REQUESTS)
+    else:
+        caller.serving.request(Evidence.REQUESTS)  # the application may have stopped the coordinator on purpose
+    if not str(environ.get("SERVER_SOFTWARE")).startswith(_DEVELOPMENT_SERVERS):
+        check_sigterm(caller)
+
+
+def _is_from_server(environ: Mapping[str, Any]) -> bool:
+    # The test clients of Werkzeug, httpx and WebTest set none of these. Adapters from ASGI may set only the last.
+    return "SERVER_SOFTWARE" in environ or "REMOTE_PORT" in environ or bool(environ.get("wsgi.multiprocess"))
+
+
+def serve_in_forked_workers(caller: Caller) -> None:
+    """Serve in the workers that gunicorn or uWSGI forks from this process, which need not be their master yet.
+
+    Raises ConfigurationError if uWSGI runs no threads.
+    """
+    uwsgi.check_thread_support()
+    _loaded_in[caller] = os.getpid()
+    forks.after_fork(_after_fork)
+
+
+def _after_fork() -> None:
+    def serve_if_worker(caller: Caller) -> None:
+        if uwsgi.is_worker() or gunicorn.is_worker():
+            _wait_and_serve(caller, [], 0.0)
+
+    for caller, pid in list(_loaded_in.items()):
+        if pid == os.getppid() and (uwsgi.is_host() or gunicorn.is_host()):
+            forks.call_later(forks.SETTLE_SECONDS, partial(serve_if_worker, caller))
+
+
+def serve_once_loaded(caller: Caller, fallback_seconds: float) -> None:
+    """Serve in this process once it has loaded the application, unless it is not a server's worker. Never blocks.
+
+    fallback_seconds: the delay if neither an import nor the server shows when the application has been loaded.
+    """
+    importing = [module for module in list(sys.modules.values()) if frameworks.is_importing(module)]
+    if frameworks.has_loaded() is not None:
+        seconds = 0.0
+    elif importing:
+        seconds = forks.SETTLE_SECONDS  # the program may be about to become a master or a reloader
+    else:
+        seconds = fallback_seconds
+    serve_after(caller, importing, seconds)
+
+
+def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
+    """Serve `seconds` after the modules and the application have been loaded. Never blocks."""
+    if frameworks.may_be_web_worker():
+        wait = partial(_wait_and_serve, caller, importing, seconds)
+        threading.Thread(target=wait, name="coord-plugin", daemon=True).start()
+
+
+def _wait_and_serve(caller: Caller, importing: list[Any], seconds: float) -> None:
+    while any(map(frameworks.is_importing, importing)) or frameworks.has_loaded() is False:
+        if caller.serving.evidence >= Evidence.REQUESTS:
+            return
+        time.sleep(_POLL_SECONDS)
+    time.sleep(seconds)
+    if caller.serving.evidence < Evidence.REQUESTS and frameworks.may_be_web_worker():
+        serve_in_background(caller, Evidence.LOADED)

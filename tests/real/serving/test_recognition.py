@@ -1,0 +1,141 @@
+"""A wrong or failed recognition of the host costs at most a convenience."""
+
+from __future__ import annotations
+
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+import coord
+from coord._platform import frameworks, gunicorn, instances, uwsgi
+from coord.contrib import wsgi
+from frameworks.server import run
+from serving.test_rules import declare, script
+from support.waiting import until
+
+
+@pytest.fixture
+def here(directory, monkeypatch):
+    monkeypatch.setattr(frameworks, "is_pytest", False)
+    here = coord.from_env(data_dir=directory / "data", registry=None)
+    yield here
+    here.stop()
+
+
+def test_a_real_request_overrules_any_role(here, monkeypatch):
+    flask = pytest.importorskip("flask")
+    from coord.contrib.flask import Coord
+
+    monkeypatch.setattr(frameworks, "role", lambda: frameworks.Role("supervisor", "of a wrong guess"))
+    ran = declare(here)
+    app = flask.Flask("shop")
+    Coord(here, app)
+    app.test_client().get("/", environ_base={"REMOTE_PORT": "40000"})
+    until(lambda: len(ran) == 3)
+
+
+@pytest.mark.parametrize("missing", ["pid", "booted", "alive", "nr", "max_requests", "log"])
+def test_jobs_run_without_an_attribute_of_gunicorn(here, monkeypatch, missing):
+    worker = SimpleNamespace(pid=os.getpid(), booted=True, alive=True, nr=0, max_requests=9, log=None)
+    delattr(worker, missing)
+    monkeypatch.setattr(gunicorn, "is_host", lambda: True)
+    monkeypatch.setattr(gunicorn, "instances", lambda module, name: [worker] * (name == "Worker"))
+    ran = declare(here)
+    wsgi.serve(here)
+    until(lambda: len(ran) == 3)
+
+
+def test_objects_without_their_attributes_are_tolerated(monkeypatch):
+    monkeypatch.setenv("RQ_JOB_ID", "1")
+    monkeypatch.setattr(frameworks, "instances", lambda module, name: [object()])
+    assert frameworks.role() is None
+    assert not frameworks.is_importing(SimpleNamespace(__spec__=object()))
+    assert not frameworks._target_module(object()) and not frameworks._is_importing_main(object())
+    monkeypatch.setattr(gunicorn, "is_host", lambda: True)
+    monkeypatch.setattr(gunicorn, "instances", lambda module, name: [object()])
+    assert frameworks.role().kind == "master"
+
+
+def test_the_search_for_objects_needs_neither_the_heap_nor_frames(monkeypatch):
+    monkeypatch.setattr(instances, "gc", None)
+    monkeypatch.setattr(instances, "sys", SimpleNamespace(modules=sys.modules))
+    assert instances.instances("threading", "Thread") == []
+
+
+def test_uwsgi_without_its_options_and_its_list_of_applications(monkeypatch):
+    api = SimpleNamespace(worker_id=lambda: 1, mule_id=int, masterpid=lambda: 1, workers=lambda: [{}])
+    monkeypatch.setattr(uwsgi, "_api", lambda: api)
+    assert uwsgi.has_loaded() is None
+    api.worker_id = int
+    assert uwsgi.forks_without_hooks()
+
+
+def test_uwsgi_without_threads_is_rejected(here, monkeypatch):
+    monkeypatch.setattr(uwsgi, "_api", lambda: SimpleNamespace(worker_id=lambda: 1, has_threads=0))
+    with pytest.raises(coord.ConfigurationError, match="--enable-threads"):
+        wsgi.serve(here)
+
+
+def test_fork_hooks_need_neither_frames_nor_the_c_api(directory):
+    source = """
+import ctypes, os, sys
+from coord._platform import forks
+
+forks.after_fork(lambda: print("hook", flush=True))
+del sys._getframe, ctypes.pythonapi
+if not ctypes.PyDLL(None).fork():
+    forks.run_missed_hooks()
+    os._exit(0)
+os.wait()
+"""
+    assert script(directory, source) == "hook\n"
+
+
+def test_only_a_running_reloader_makes_a_supervisor(directory):
+    pytest.importorskip("werkzeug")
+    source = """
+import subprocess, werkzeug.serving
+import werkzeug._reloader  # as Flask-SocketIO does
+from coord._platform import frameworks
+
+def report(*arguments, **keywords):
+    print(getattr(frameworks.role(), "kind", None))
+
+subprocess.call = werkzeug.serving.BaseWSGIServer.serve_forever = report
+for reloads in False, True:
+    werkzeug.serving.run_simple("127.0.0.1", 0, print, use_reloader=reloads)
+"""
+    assert script(directory, source).split() == ["None", "supervisor"]
+
+
+APPLICATION = """
+import coord, coord.contrib.wsgi
+from coord._features.calls import serving
+
+serving.UNSERVED_SECONDS = 0.1
+here = coord.from_env(data_dir="real")
+here.schedule("job", 1)(lambda: None)
+coord.contrib.wsgi.serve(here)
+"""
+TEST = """
+import time, unittest
+import shop
+
+class Slow(unittest.TestCase):
+    def test(self):
+        time.sleep(2.5)
+
+if __name__ == "__main__":
+    unittest.main()
+"""
+
+
+@pytest.mark.parametrize("runner", ["-m pytest", "-m unittest", "test_shop.py"])
+def test_a_test_run_stays_away_from_the_real_group(directory, runner):
+    (directory / "shop.py").write_text(APPLICATION)
+    (directory / "conftest.py").write_text("import shop")
+    (directory / "test_shop.py").write_text(TEST)
+    run(*runner.split(), directory=directory)
+    assert not (directory / "real").exists()

@@ -13,14 +13,14 @@ from coord.cli.parser import Parser
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
-    "Everyday use": "job once lock run-if-leader session get put delete ls watch shards status",
+    "Everyday use": "job worker once lock run-if-leader session get put delete ls watch shards status",
     "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
     "schema monitoring demo completion",
     "Advanced": "txn register move",
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())
 #: These commands may run a member, which must survive the replacement of the package.
-_RUN_A_MEMBER = ("demo", "node", "once", "bench", "move")
+_RUN_A_MEMBER = ("demo", "node", "once", "bench", "move", "worker")
 
 
 class _MainParser(Parser):
@@ -85,6 +85,8 @@ def _load(command: str) -> Callable[[Any], None]:
             from coord.cli.run import add_parser
         case "job":
             from coord.cli.job import add_parser
+        case "worker":
+            from coord.cli.worker import add_parser
         case "once":
             from coord.cli.once import add_parser
         case "shards":

@@ -15,8 +15,11 @@ from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.errors import CoordError
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line and return the exit code. Usage errors and `--help` raise SystemExit, as in argparse."""
+def main(arguments: Sequence[str] | None = None, *, application: str = "") -> int:
+    """Run the command line and return the exit code. Usage errors and `--help` raise SystemExit, as in argparse.
+
+    application: the default argument of `coord worker`.
+    """
     arguments = sys.argv[1:] if arguments is None else arguments
     # The parent may have closed stdout or stderr. Redirect them to /dev/null, so that no other file gets their file
     # descriptors.
@@ -26,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # As on stderr, text that the locale cannot encode must not crash the command.
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        return _run(arguments)
+        return _run(arguments, application)
     except Interrupted as interruption:
         return interruption.exit_code
     except KeyboardInterrupt:
@@ -49,7 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return FAILED
 
 
-def _run(arguments: Sequence[str]) -> int:
+def _run(arguments: Sequence[str], application: str) -> int:
     check_platform()
     from coord.cli.commands import build_parser  # the subcommands cannot be imported on an unsupported platform
     from coord.cli.control import refuse_on_postgres, select_seeds_on_spare
@@ -62,6 +65,7 @@ def _run(arguments: Sequence[str]) -> int:
         if arguments[0].startswith("-") and not arguments[0].startswith(("-h", "--h", "--v")):
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
+        args.default_application = application
         for warning in _warnings(arguments[0], args):
             complain(warning)
         refuse_on_postgres(arguments[0], args)

@@ -46,11 +46,12 @@ class Command(BaseCommand):  # type: ignore[misc]
 
 def _run(arguments: Sequence[str]) -> int:
     """Run the `coord` command, and return its exit code."""
-    variables = command_variables(plugin.here)
+    # A worker uses the coordinator itself, and its jobs' child processes must not inherit a secret.
+    variables = {} if "worker" in arguments[:1] else command_variables(plugin.here)
     previous = {name: os.environ[name] for name in variables if name in os.environ}
     os.environ.update(variables)
     try:
-        return main(arguments)
+        return main(arguments, application="coord.contrib.django:async_here")
     except SystemExit as error:  # argparse exits after --help and after a usage error
         return int(error.code or 0)
     finally:

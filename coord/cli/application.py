@@ -1,0 +1,82 @@
+"""Imports the application that `coord worker` runs."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import os
+import re
+import sys
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from coord._backends.control.errors import USAGE, CommandError
+from coord.contrib._plugin import Handle
+
+_NAME = re.compile(r"(\w+(?:\.\w+)*):(\w+(?:\.\w+)*)(?:\(\))?")
+_REMEDY = "Name the result of coord.from_env, a Flask application with coord's extension, or a factory for either."
+
+
+def load(name: str) -> object:
+    """Return the object that "module:name" names, or its result if it is a factory. That result may be awaitable."""
+    if (match := _NAME.fullmatch(name)) is None:
+        raise CommandError(f"{name!r} is not an import path. Use MODULE:NAME, such as shop.jobs:here.", USAGE)
+    with loading(name):
+        found = _import(match[1])
+        for attribute in match[2].split("."):
+            if not hasattr(found, attribute):
+                raise CommandError(f"{name} does not exist. {_suggestion(match[1])}", USAGE)
+            found = getattr(found, attribute)
+        return found() if _is_factory(found) else found
+
+
+def coordinator_in(name: str, found: object) -> Handle:
+    """Return the coordinator that the result of `load` stands for."""
+    if isinstance(found, Handle):
+        return found
+    if isinstance(extensions := getattr(found, "extensions", None), dict) and "coord" in extensions:
+        return coordinator_in(name, extensions["coord"].here)
+    if inspect.isfunction(found):
+        raise CommandError(f"{name} requires arguments. Name a function without any that calls it.", USAGE)
+    raise CommandError(f"{name} gives an object of type {type(found).__name__}, not a coordinator. {_REMEDY}", USAGE)
+
+
+@contextmanager
+def loading(name: str) -> Iterator[None]:
+    """Report an exception of the application's code with its traceback, unlike the errors of a command."""
+    try:
+        yield
+    except CommandError:
+        raise
+    except Exception:
+        traceback.print_exc()
+        raise CommandError(f"Cannot load {name}, because it raised the exception above.") from None
+
+
+def _import(module: str) -> Any:
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())  # as web servers do
+    try:
+        return importlib.import_module(module)
+    except ModuleNotFoundError as error:
+        if not f"{module}.".startswith(f"{error.name}."):
+            raise  # one of the application's own imports
+        remedy = "Omit '.py'." if module.endswith(".py") else "Run the command in the project, or set PYTHONPATH."
+        raise CommandError(f"There is no module {module!r}. {remedy}", USAGE) from None
+
+
+def _suggestion(module: str) -> str:
+    # `isinstance` would evaluate lazy objects, such as Django's settings.
+    names = [name for name, value in vars(sys.modules[module]).items() if issubclass(type(value), Handle)]
+    return f"Did you mean {module}:{names[0]}?" if names else _REMEDY
+
+
+def _is_factory(found: Any) -> bool:
+    """Return whether `found` can be called without arguments, unlike a WSGI or ASGI application."""
+    try:
+        inspect.signature(found).bind()
+    except (TypeError, ValueError):
+        return False
+    return True

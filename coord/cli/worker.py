@@ -1,0 +1,188 @@
+"""`coord worker`: runs an application's background work in a process of its own.
+
+Unlike the library, this command owns its process, so it installs signal handlers and log handlers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from inspect import isawaitable
+
+from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._features.calls.caller import caller_of
+from coord._features.calls.serving import Evidence
+from coord._features.coordinator import Coordinator
+from coord._platform import frameworks, green_threads, logs
+from coord._platform.shutdown import FINISH_SECONDS
+from coord.aio.bridge import bridge_of, spawn
+from coord.cli import application
+from coord.cli.control import seconds
+from coord.cli.subparsers import Subparsers
+from coord.contrib._plugin import asynchronous
+from coord.errors import AuthenticationError, Unavailable
+
+_log = logs.Log("coord.host")
+
+#: Seconds between two checks for a signal.
+_POLL_SECONDS = 0.2
+_RETRY_SECONDS = 1.0
+#: Seconds that Python gets for its exit if work has outlasted the grace period.
+_EXIT_SECONDS = 3.0
+
+
+def add_parser(subparsers: Subparsers) -> None:
+    parser = subparsers.add_parser(
+        "worker",
+        help="run an application's schedules, leader hooks and shard functions",
+        description="Import an application, and run its background work until SIGTERM or Ctrl-C. The application's own "
+        "settings select the group. Set COORD_SERVE=0 to keep the web server from running the work too. This command "
+        "ignores that variable.",
+        epilog="Logs to stderr. Exit codes: 0 after SIGTERM or Ctrl-C, 1 the application or its coordinator failed, 2 "
+        "the name or a setting is invalid.",
+    )
+    parser.add_argument(
+        "application",
+        nargs="?",
+        metavar="MODULE:NAME",
+        help="a coordinator, a Flask application, or a function that returns one. Optional with manage.py",
+    )
+    parser.add_argument(
+        "--grace",
+        type=seconds,
+        default=FINISH_SECONDS,
+        metavar="DURATION",
+        help=f"how long running work may take after the signal, such as 90 or 10m (default: {FINISH_SECONDS:g} s)",
+    )
+    parser.set_defaults(func=worker)
+
+
+def worker(args: argparse.Namespace) -> int:
+    if not (name := args.application or args.default_application):
+        raise CommandError("No application is named. Pass MODULE:NAME, such as `coord worker shop.jobs:here`.", USAGE)
+    frameworks.is_dedicated_worker = True
+    _Worker(name, args.grace).run()
+    return OK
+
+
+class _Worker:
+    def __init__(self, name: str, grace: float) -> None:
+        self._name = name
+        self._grace = grace
+        self._is_loading = True
+        self._has_signal = False
+
+    def run(self) -> None:
+        self._handle_signals()
+        os.register_at_fork(after_in_child=self._restore_signals)
+        found = application.load(self._name)  # outside the event loop, where Django would refuse to use the database
+        if green_threads.is_gevent_patched():
+            # All greenlets would count as running in the event loop.
+            self._supervise(self._prepare(found))
+        else:
+            asyncio.run(self._run_on_event_loop(found))
+
+    async def _run_on_event_loop(self, found: object) -> None:
+        if isawaitable(found):
+            with application.loading(self._name):
+                found = await found
+        here = self._prepare(found)
+        # On a thread, so that the grace period holds even if a job blocks the event loop.
+        supervisor = spawn(lambda: self._supervise(here))
+        while not supervisor.done():
+            await asyncio.sleep(_POLL_SECONDS)
+        supervisor.result()
+
+    def _prepare(self, found: object) -> Coordinator:
+        handle = asynchronous(application.coordinator_in(self._name, found))
+        bridge_of(handle).callbacks.bind(replace=True)
+        self._is_loading = False
+        self._handle_signals()  # the application may have installed handlers that are meant for its web server
+        _log_to_stderr()
+        caller = caller_of(handle)
+        if not caller.declares_work:
+            _log.warning(
+                "%s has no schedule, leader hook or shard function so far. Name a module that imports all of them.",
+                self._name,
+            )
+        caller.serving.request(Evidence.DEDICATED)
+        if caller.starter is not None:
+            caller.starter.reopen()
+        return handle.sync
+
+    def _handle_signals(self) -> None:
+        signal.signal(signal.SIGTERM, self._on_signal)
+        signal.signal(signal.SIGINT, self._on_signal)
+
+    def _restore_signals(self) -> None:
+        """Let a job terminate the children that it forks."""
+        if signal.getsignal(signal.SIGTERM) == self._on_signal:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+
+    def _on_signal(self, number: int, frame: object) -> None:
+        # A second Ctrl-C kills the process. A supervisor may send SIGTERM both to the process and to its group.
+        if self._has_signal and number == signal.SIGINT:
+            signal.signal(number, signal.SIG_DFL)
+            os.kill(os.getpid(), number)
+        self._has_signal = True
+        if self._is_loading:
+            sys.exit(OK)
+
+    def _supervise(self, here: Coordinator) -> None:
+        """Serve until a signal arrives, and then stop. Raises the error with which the coordinator has failed."""
+        serving = spawn(lambda: self._serve(here))
+        while not self._has_signal and not serving.done():
+            time.sleep(_POLL_SECONDS)
+        if not self._has_signal:
+            serving.result()
+        _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
+        here.stop(self._grace)
+        if caller_of(here).jobs.timed_out:
+            threading.Thread(target=_force_exit, name="coord-exit", daemon=True).start()
+
+    def _serve(self, here: Coordinator) -> None:
+        caller = caller_of(here)
+        if caller.starter is None and caller.loop is None:
+            here.start()
+        while caller.start_pending:
+            try:
+                caller.await_start(-1)
+            except Unavailable as error:
+                if isinstance(error, AuthenticationError) or self._has_signal:
+                    raise
+                _log.warning("%s cannot reach its group, and keeps retrying: %s", here.name, error)
+                time.sleep(_RETRY_SECONDS)
+        if not self._has_signal:
+            _log.info("%s runs the background work of %s.", here.name, self._name)
+            here.wait()
+
+
+def _force_exit() -> None:
+    """End the process even if abandoned work blocks the event loop or a thread pool. Its lock is about to expire."""
+    time.sleep(_EXIT_SECONDS)
+    with suppress(OSError, ValueError):
+        sys.stdout.flush()
+    os._exit(OK)
+
+
+def _log_to_stderr() -> None:
+    """Make coord's messages appear on the console, and the application's unless it has configured logging."""
+    console = logging.StreamHandler()
+    console.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+    logger = logging.getLogger("coord")
+    if not logger.hasHandlers():
+        logging.basicConfig(level=logging.INFO, handlers=[console])
+    handlers = logger.handlers + (logging.root.handlers if logger.propagate else [])
+    if not any(getattr(handler, "stream", None) in (sys.stdout, sys.stderr) for handler in handlers):
+        logger.addHandler(console)
+    if logger.level == logging.NOTSET and logger.getEffectiveLevel() > logging.INFO:
+        logger.setLevel(logging.INFO)
+    logs.enable_all()  # the application's `dictConfig` disables the loggers that this command has already created

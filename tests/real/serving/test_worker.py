@@ -1,0 +1,139 @@
+"""The details of `coord worker`. test_servers.py runs it with every kind of work, and through manage.py."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import contextmanager
+
+import pytest
+
+import coord
+from frameworks.server import Server
+from support.waiting import MAX_WAIT, until
+
+PRELUDE = """
+import asyncio, os, threading, time
+import coord, coord.aio
+
+async_here = coord.aio.from_env(data_dir="data")
+here = async_here.sync
+
+def say(text):
+    os.write(1, f"<{text}>\\n".encode())
+"""
+
+
+@contextmanager
+def worker(directory, source, *arguments, **variables):
+    (directory / "shop.py").write_text(PRELUDE + source)
+    with Server(directory, "coord", "worker", *arguments, cwd=directory, variables=variables) as server:
+        try:
+            yield server
+        finally:
+            print(server.log())
+
+
+def await_log(server, text):
+    until(lambda: text in server.log() or server.process.poll() is not None)
+    assert text in server.log()
+
+
+def test_an_async_factory_and_its_job_share_an_event_loop_and_the_job_finishes(directory):
+    source = """
+import logging.config
+logging.config.dictConfig({"version": 1})
+
+async def create():
+    loop = asyncio.get_running_loop()
+
+    @async_here.schedule("job", "@yearly", immediately=True)
+    async def job():
+        say(loop is asyncio.get_running_loop())
+        while not os.path.exists("finish"):
+            await asyncio.sleep(0.05)
+        await asyncio.to_thread(say, "finished")
+
+    return async_here
+"""
+    with worker(directory, source, "shop:create()", "--grace", "5m", COORD_SERVE="0") as server:
+        await_log(server, "<True>")
+        server.process.terminate()
+        await_log(server, "Running work has 300 s to finish")
+        server.process.terminate()
+        (directory / "finish").touch()
+        assert server.process.wait(MAX_WAIT) == 0
+        assert "<finished>" in server.log()
+
+
+@pytest.mark.parametrize("hang", ["time.sleep(999)", "await asyncio.to_thread(time.sleep, 999)"])
+def test_a_job_cannot_keep_the_process_beyond_the_grace_period(directory, hang):
+    source = f"""
+@async_here.schedule("stuck", "@yearly", immediately=True)
+async def job():
+    say("running")
+    {hang}
+"""
+    with worker(directory, source, "shop:async_here", "--grace", "0.5") as server:
+        await_log(server, "<running>")
+        assert server.stop() == 0
+        assert "may run again elsewhere: stuck" in server.log()
+
+
+def test_a_job_can_terminate_its_forked_child(directory):
+    source = """
+import multiprocessing
+
+@here.on_leader
+def lead(leadership):
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+    child = context.Process(target=lambda: (started.set(), [time.sleep(0.1) for _ in range(999)]))
+    child.start()
+    started.wait()
+    child.terminate()
+    child.join()
+    say(child.exitcode)
+"""
+    with worker(directory, source, "shop:here") as server:
+        await_log(server, "<-15>")
+        assert server.stop(signal.SIGINT) == 0
+
+
+def test_under_gevent_work_does_not_count_as_async(directory):
+    pytest.importorskip("gevent")
+    (directory / "patched.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom shop import here")
+    source = "here.on_leader(lambda leadership: say(asyncio._get_running_loop()))"
+    with worker(directory, source, "patched:here") as server:
+        await_log(server, "<None>")
+        assert server.stop() == 0
+
+
+@pytest.mark.parametrize("group_starts", [True, False])
+def test_the_worker_waits_for_its_group(directory, group_starts):
+    address = f"ipc://{directory}/member"
+    with worker(directory, "", "shop:here", COORD_ENDPOINTS=address) as server:
+        await_log(server, "shop:here has no schedule")
+        if group_starts:
+            with coord.Node(bind=address, registry=None):
+                await_log(server, "runs the background work of shop:here")
+        assert server.stop() == 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "source", "code", "message"),
+    [
+        ([], "", 2, "No application is named"),
+        (["shop"], "", 2, "Use MODULE:NAME"),
+        (["shops:here"], "", 2, "There is no module 'shops'"),
+        (["shop:hear"], "", 2, "Did you mean shop:async_here?"),
+        (["shop:say"], "", 2, "requires arguments"),
+        (["shop:create"], "create = lambda: None", 2, "type NoneType, not a coordinator"),
+        (["shop:here"], "import missing", 1, "    import missing"),
+        (["shop:create"], "create = lambda: coord.from_env(data_dir='shop.py')", 2, "shop.py"),
+    ],
+)
+def test_a_mistake_ends_the_worker_with_a_clear_error(directory, arguments, source, code, message):
+    with worker(directory, source, *arguments) as server:
+        assert server.process.wait(MAX_WAIT) == code
+        assert message in server.log()
+        assert ("Traceback" in server.log()) == (source == "import missing")

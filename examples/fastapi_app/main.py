@@ -26,7 +26,8 @@ async def lifespan(app):
     yield  # jobs start here, and finish before any code below runs
 
 
-app = FastAPI(lifespan=coord.contrib.asgi.lifespan(here, lifespan))
+app = FastAPI(lifespan=lifespan)
+app.add_middleware(coord.contrib.asgi.Middleware, here=here)
 
 
 @here.schedule("rates/refresh", 5)  # every 5 seconds; or "0 2 * * *", tz="Europe/Berlin"

@@ -46,7 +46,8 @@ async def close_database(app):
     await engine.dispose()
 
 
-app = FastAPI(lifespan=coord.contrib.asgi.lifespan(here, close_database))  # recovery runs on this event loop
+app = FastAPI(lifespan=close_database)
+app.add_middleware(coord.contrib.asgi.Middleware, here=here)  # recovery runs on the server's event loop
 
 
 @app.post("/orders/{id}")

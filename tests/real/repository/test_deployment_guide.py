@@ -20,8 +20,8 @@ from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
 PAGE = read("deployment")
-MAIN, DJANGO, FLASK, TASKS = blocks(PAGE)
-UVICORN, GUNICORN, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+MAIN, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE)
+UVICORN, GUNICORN, WORKER, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
 JOBS = """
 import os
 
@@ -74,7 +74,7 @@ def start_gunicorn(workdir: Path, *command: str, **variables: str) -> Server:
 
 
 def variables_of(block: str) -> dict[str, str]:
-    return dict(re.findall(r"^(COORD_\w+)=(\S+)", block, re.MULTILINE))
+    return dict(re.findall(r"^(COORD_\w+)=(.+)", block, re.MULTILINE))
 
 
 def job_pid(server: Server) -> int:
@@ -126,6 +126,14 @@ def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
         check_clean_exit(server)
 
 
+def test_the_dedicated_worker_runs_the_job_of_the_factory(workdir: Path) -> None:
+    pytest.importorskip("flask")
+    (workdir / "shop.py").write_text(FACTORY + JOBS)
+    with Server(workdir, *shlex.split(WORKER.splitlines()[-1])) as server:
+        assert job_pid(server) == server.process.pid
+        check_clean_exit(server)
+
+
 def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
     pytest.importorskip("celery")
     (workdir / "tasks.py").write_text(TASKS + JOBS)
@@ -140,7 +148,7 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
     variables = variables_of(replace(CONTAINER, {"/state/coord": "state", "0.0.0.0:9464": metrics, **seeds}))
     variables["COORD_BIND"] = f"tcp://127.0.0.1:{port}"
     # The migration would wait up to 70 s for the first lock of the new group.
-    code = replace(MAIN, {"lifespan(here, migrate)": "lifespan(here)"})
+    code = replace(MAIN, {"lifespan=migrate": ""})
     secret = run_shell(KEYGEN + "printenv COORD_SECRET", workdir).split()[-1]
     with (
         start_uvicorn(workdir, code, COORD_SECRET=secret, **variables) as server,

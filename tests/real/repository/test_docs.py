@@ -134,15 +134,22 @@ def test_the_code_for_shards(workdir: Path) -> None:
 # ---------------------------------------------------------------------------------------------------------------------
 # asyncio.md
 
-#: Runs the lifespan twice, as a web server's test client would.
+#: Runs the lifespan twice, on different event loops.
 SERVE = """
 {code}
+import signal
+from uvicorn import Config
+from uvicorn.lifespan.on import LifespanOn
+signal.signal(signal.SIGTERM, signal.default_int_handler)
 async def serve():
-    async with lifespan(None), here.config.watch("sweeper") as events:
+    server = LifespanOn(Config(app, log_config=None))
+    await server.startup()
+    async with here.config.watch("sweeper") as events:
         async for event in events:
             if event.value == here.name:
                 break
         print(await charge("ada"))
+    await server.shutdown()
 asyncio.run(serve())
 asyncio.run(serve())
 """

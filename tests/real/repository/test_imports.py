@@ -150,7 +150,7 @@ thread.join()
 def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
     """What its parent has half imported, a child could never import."""
     pytest.importorskip("urllib3")
-    assert run(FORK) == "0\n"
+    assert run(FORK, flags=("-Wignore:This process",)) == "0\n"
 
 
 ANNOTATIONS = """

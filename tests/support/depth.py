@@ -1,7 +1,8 @@
-"""The option `--depth`, which splits the tests into those of the README's command and the rest."""
+"""The option `--depth`, which splits the tests among the environments of tox.ini. Each test has one depth."""
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -33,37 +34,58 @@ QUICK = [
 ]
 #: The entry points on which the README's command runs the conformance suite: the forms of `coord.open`.
 QUICK_ENTRY_POINTS = ("open", "worker", "helper", "fork", "aio-open")
+#: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on the newest Python,
+#: except for the quick tests and those with the marker `oldest`.
+NEWEST = [
+    TESTS / "real" / name
+    for name in (
+        "serving",
+        "frameworks",
+        "system",
+        "environment/test_application_habits.py",
+        "environment/test_handler_exceptions.py",
+        "environment/test_signals.py",
+        "opening/test_fork_scenarios.py",
+        "postgres/test_forks.py",
+    )
+]
+#: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
+COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": [TESTS / "real/serving"]}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--depth", choices=("quick", "rest"), help="run only the README's tests, or only the others")
+    parser.addoption("--depth", choices=(*COLLECTED, "rest"), help="run only the tests of this tox environment")
 
 
 def pytest_configure() -> None:
-    if missing := [str(path) for path in QUICK if not path.exists()]:
-        raise pytest.UsageError(f"These quick tests do not exist: {missing}. Update QUICK in {__file__}.")
+    if missing := [str(path) for path in QUICK + NEWEST if not path.exists()]:
+        raise pytest.UsageError(f"These tests do not exist: {missing}. Update {__file__}.")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import the other tests in a quick run. That is slow, and needs the optional modules."""
-    if config.getoption("depth") != "quick" or _is_listed(collection_path):
+    paths = COLLECTED.get(config.getoption("depth"))
+    if paths is None or any(collection_path.is_relative_to(path) for path in paths):
         return None
-    return None if any(path.is_relative_to(collection_path) for path in QUICK) else True
+    return None if any(path.is_relative_to(collection_path) for path in paths) else True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if depth := config.getoption("depth"):
-        listed = set(filter(_is_listed, {item.path for item in items}))
-        by_depth: dict[str, list[pytest.Item]] = {"quick": [], "rest": []}
-        for item in items:
-            by_depth["quick" if item.path in listed and _has_quick_entry_point(item) else "rest"].append(item)
-        items[:] = by_depth.pop(depth)
-        (others,) = by_depth.values()
-        config.hook.pytest_deselected(items=others)
+        config.hook.pytest_deselected(items=[item for item in items if _depth_of(item) != depth])
+        items[:] = [item for item in items if _depth_of(item) == depth]
 
 
-def _is_listed(path: Path) -> bool:
-    return any(path.is_relative_to(quick) for quick in QUICK)
+def _depth_of(item: pytest.Item) -> str:
+    if _is_listed(item.path, "quick") and _has_quick_entry_point(item):
+        return "quick"
+    if _is_listed(item.path, "oldest") and item.get_closest_marker("oldest"):
+        return "oldest"
+    return "newest" if _is_listed(item.path, "newest") else "rest"
+
+
+@cache
+def _is_listed(path: Path, depth: str) -> bool:
+    return any(path.is_relative_to(listed) for listed in COLLECTED[depth])
 
 
 def _has_quick_entry_point(item: pytest.Item) -> bool:

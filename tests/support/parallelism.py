@@ -10,9 +10,10 @@ import pytest
 
 from support.checkout import ROOT, TESTS
 
-#: Tests in these directories are long and independent, so they are distributed one by one. The tests of any other file
+#: Tests in these paths are long and independent, so they are distributed one by one. The tests of any other file
 #: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
 _INDEPENDENT = (
+    "tests/real/serving/test_servers.py",
     "tests/simulated/exhaustive/",
     "tests/simulated/simulation/",
     "tests/simulated/commits/",

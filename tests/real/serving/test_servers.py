@@ -21,7 +21,8 @@ from typing import NamedTuple
 
 import pytest
 
-from frameworks.server import Server, environment, run
+from frameworks.server import UWSGI, Server, environment, run
+from serving.events import events
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 from transactions import databases
@@ -43,11 +44,6 @@ class Setup(NamedTuple):
 
 GUNICORN = "gunicorn --config python:serving.gunicorn_config --bind unix:{socket}"
 UVICORN_WORKER = f"{GUNICORN} --worker-class uvicorn.workers.UvicornWorker --workers 2"
-# By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
-UWSGI = (
-    "frameworks.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
-    f"--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --binary-path '{sys.executable}'"
-)
 WSGI_FILE = Path(__file__).with_name("project") / "wsgi.py"
 CELERY = "worker --pool prefork --concurrency 2 --max-tasks-per-child 1 --prefetch-multiplier 1 --without-mingle"
 SETUPS = {
@@ -60,6 +56,12 @@ SETUPS = {
     "gunicorn-uvicorn": Setup(f"{UVICORN_WORKER} serving.asgi:app", 2, default=NEITHER),
     "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} serving.asgi:app --preload", 2),
     "uvicorn": Setup("uvicorn serving.asgi:app --workers 2 --uds {socket}", 2, default=NEITHER),
+    # With several workers, Hypercorn kills the others when the first has exited. coord logs a warning.
+    "hypercorn": Setup("hypercorn serving.asgi:app --bind unix:{socket}", 1, default=PLUGIN),
+    "hypercorn-wsgi": Setup("hypercorn serving.web:wsgi --bind unix:{socket}", 1, default=NEITHER),
+    "daphne": Setup("daphne serving.asgi:app --unix-socket {socket}", 0, default=NEITHER),
+    "waitress": Setup("waitress --unix-socket {socket} serving.web:wsgi", 0, rules=PLUGIN),
+    "coord-worker": Setup("coord worker serving.application:here", 0),
     "granian": Setup("granian serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2, default=PLUGIN),
     "uwsgi": Setup(f"{UWSGI} --module serving.web:wsgi", 2),
     "uwsgi-lazy-apps": Setup(f"{UWSGI} --module serving.web:wsgi --lazy-apps", 2, default=NEITHER),
@@ -69,33 +71,38 @@ SETUPS = {
     "flask-reloader": Setup("flask --app serving.flask_app run --debug --port {port}", 1),
     "celery": Setup(f"celery --app serving.tasks {CELERY}", 0, tasks=2),
     "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 0, tasks=1),
-    "dramatiq": Setup("dramatiq serving.actors --processes 2 --threads 1", 2, default=PLUGIN),
+    "dramatiq": Setup("dramatiq serving.actors --processes 2 --threads 1", 2),
     # A management command runs beside this server.
     "django-wsgi": Setup(f"{GUNICORN} serving.project.wsgi --workers 2 --preload", 2, tasks=1),
     "django-asgi": Setup("uvicorn serving.project.asgi:application --uds {socket}", 0, default=PLUGIN),
+    "django-asgi-daphne": Setup("daphne serving.project.asgi:application --unix-socket {socket}", 0, rules=PLUGIN),
+    "django-asgi-channels": Setup("uvicorn serving.project.routing:application --uds {socket}", 0, rules=PLUGIN),
+    "django-worker": Setup("serving.project.manage coord worker", 0, rules=PLUGIN),
     "django-uwsgi": Setup(f"{UWSGI} --module serving.project.wsgi --py-call-uwsgi-fork-hooks", 2, default=PLUGIN),
     "django-uwsgi-file": Setup(f"{UWSGI} --wsgi-file '{WSGI_FILE}' --lazy-apps", 2, rules=PLUGIN),
-    "django-reloader": Setup("serving.project.manage runserver 127.0.0.1:{port}", 1, default=PLUGIN),
+    "django-reloader": Setup("serving.project.manage runserver 127.0.0.1:{port}", 1),
     "django-celery": Setup(f"celery --app serving.project.celery {CELERY}", 0, tasks=2, rules=PLUGIN),
     "pool-fork": Setup("serving.pool fork", 0, tasks=2),
     "pool-spawn": Setup("serving.pool spawn", 0, tasks=2, default=NEITHER),
     "pool-forkserver": Setup("serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
-ROWS = [
-    pytest.param(name, rule, marks=() if rule in setup.default else pytest.mark.slow)
-    for name, setup in SETUPS.items()
-    for rule in setup.rules
-]
+#: These rows start and stop the hosts that test_start_and_stop.py lacks.
+OLDEST = ("celery", "rq", "dramatiq", "django-reloader")
+
+
+def marks(name, rule):
+    if rule == "open" and name in OLDEST:
+        return pytest.mark.oldest
+    return () if rule in SETUPS[name].default else pytest.mark.slow
+
+
+ROWS = [pytest.param(name, rule, marks=marks(name, rule)) for name, setup in SETUPS.items() for rule in setup.rules]
 #: The words of a command that need a module of another name.
 MODULES = {"serving.asgi:app": "starlette", "frameworks.run_uwsgi": "pyuwsgi"}
+#: The Django rows that have an event loop.
+ASYNC = ("django-asgi", "django-asgi-daphne", "django-asgi-channels", "django-worker")
 #: The leader loop and the shard items.
 ROLES = 7
-
-
-def events(server, kind):
-    path = server.data.with_name("events")
-    rows = [line.split() for line in path.read_text().splitlines()] if path.exists() else []
-    return [(int(row[1]), row[2]) for row in rows if len(row) == 3 and row[0] == kind]
 
 
 def pids(server, *kinds):
@@ -108,13 +115,14 @@ def roles(server):
 
 
 def children(server):
+    """Return the server's descendants. Since Python 3.14, a fork server is the parent of `multiprocessing` children."""
     found = set()
     for path in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # the process has exited
-            state, parent = path.read_text().rpartition(")")[2].split()[:2]
-            if int(parent) == server.process.pid and state != "Z":
+            state, _, _, session = path.read_text().rpartition(")")[2].split()[:4]
+            if int(session) == server.process.pid and state != "Z":
                 found.add(int(path.parent.name))
-    return found
+    return found - {server.process.pid}
 
 
 def serving(server):
@@ -220,14 +228,16 @@ def prepare(name, rule, directory, stack, request):
         start_redis(stack, directory)
     if "max-requests" in name:
         variables["BUSY"] = "1"
+    if name == "waitress":
+        variables["STOP_ON_SIGTERM"] = "1"
     if "django" in name:
         postgres = stack.enter_context(databases.Postgres(template=request.getfixturevalue("postgres_template")))
         variables |= {"DJANGO_SETTINGS_MODULE": "serving.project.settings", "POSTGRES_PORT": str(postgres.port)}
-        if rule == "open" or name in ("django-asgi", "django-celery"):  # otherwise wsgi.py migrates
+        if rule == "open" or name in (*ASYNC, "django-celery"):  # otherwise wsgi.py migrates
             run("-m", "django", "migrate", DATA=str(directory / "data"), **variables)
         if name == "django-wsgi":
             variables["PRELOADS"] = "1"
-        if name == "django-asgi":
+        if name in ASYNC:
             variables["ASYNC"] = "1"
     return variables
 
@@ -242,7 +252,7 @@ def await_checks(name, rule, server):
         until(lambda: has_run("serving.flask_app", 1), "a job has used the application")
     if "django" in name:
         until(lambda: has_run("sync", 2), "a job has reused the pools")
-    if (name, rule) == ("django-asgi", "from_env"):
+    if name in ASYNC and rule == "from_env":
         until(lambda: has_run("async", 2), "an async job has reused the pools")
 
 

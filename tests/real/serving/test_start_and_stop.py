@@ -1,0 +1,81 @@
+"""Under each server, the work starts after the application's startup and ends before its shutdown."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+from importlib.util import find_spec
+from typing import NamedTuple
+
+import pytest
+
+from frameworks.server import UWSGI, Server
+from serving.events import events
+from support.ports import free_port
+from support.waiting import until
+
+for module in "daphne", "fastapi", "granian", "gunicorn", "pyuwsgi", "quart", "uvicorn", "waitress":
+    if find_spec(module) is None:
+        pytest.skip(f"{module} is not installed", allow_module_level=True)
+
+
+class Row(NamedTuple):
+    command: str
+    steps: str = "migrated elected finished"
+    needs_request: bool = False
+    stop: int = signal.SIGTERM
+    warning: str = ""
+
+
+NO_LIFESPAN = "has received no lifespan events"
+NO_SIGTERM = "does not handle SIGTERM"
+WITH_LIFESPAN = "migrated elected finished closed"
+ROWS = {
+    "gunicorn": Row("gunicorn serving.shop:flask() --bind unix:{socket}"),
+    "gunicorn-custom": Row("serving.shop"),
+    "uwsgi": Row(f"{UWSGI} --processes 1 --module serving.shop:flask()"),
+    "granian": Row("granian serving.shop:flask --factory --interface wsgi --uds {socket}", needs_request=True),
+    "waitress": Row(
+        "waitress --unix-socket {socket} --call serving.shop:flask",
+        needs_request=True,
+        stop=signal.SIGINT,
+        warning=NO_SIGTERM,
+    ),
+    "flask": Row("flask --app serving.shop:flask run --port {port}", stop=signal.SIGINT),
+    "hypercorn-wsgi": Row(
+        "hypercorn serving.shop:flask() --bind unix:{socket}", needs_request=True, warning=NO_SIGTERM
+    ),
+    "hypercorn-quart": Row("hypercorn serving.shop:quart() --bind unix:{socket}", WITH_LIFESPAN, warning=NO_SIGTERM),
+    "granian-asgi": Row("granian serving.shop:fastapi --factory --interface asgi --uds {socket}", WITH_LIFESPAN),
+    "uvicorn": Row("uvicorn serving.shop:fastapi --factory --uds {socket}", WITH_LIFESPAN),
+    "uvicorn-no-lifespan": Row(
+        "uvicorn serving.shop:fastapi --factory --uds {socket} --lifespan off",
+        "elected",
+        needs_request=True,
+        warning=NO_LIFESPAN,
+    ),
+    "daphne": Row("daphne serving.shop:fastapi_app --unix-socket {socket}", "elected finished", needs_request=True),
+    "uvicorn-wsgi-adapter": Row(
+        "uvicorn serving.shop:flask_as_asgi --factory --uds {socket}", needs_request=True, stop=signal.SIGINT
+    ),
+    "worker": Row("coord worker serving.shop:flask"),
+}
+
+
+@pytest.mark.oldest
+@pytest.mark.parametrize("name", ROWS)
+def test_the_work_runs_between_startup_and_shutdown(directory, name):
+    row = ROWS[name]
+    command = shlex.split(row.command.replace("{port}", str(free_port())))
+    home = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))  # for gunicorn's control socket
+
+    def steps():
+        return " ".join(step for _, step in events(server, "step"))
+
+    with Server(directory, *command, variables=home) as server:
+        if row.needs_request:
+            assert server.get() == 0
+        until(lambda: ("elected" in steps() and row.warning in server.log()) or server.process.poll() is not None)
+        server.stop(row.stop)
+        assert steps() == row.steps, server.log()
+        assert [text for text in (NO_LIFESPAN, NO_SIGTERM, "Traceback") if text in server.log()] in ([], [row.warning])

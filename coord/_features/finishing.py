@@ -91,7 +91,7 @@ def finish(caller: Caller, timeout: float) -> bool:
     if not finished and (names := _awaited_jobs(caller)):
         _log.error(
             "%s is stopping, but these jobs did not finish within %g s and may run again elsewhere: %s. To "
-            "wait longer, call stop(timeout=...).",
+            "wait longer, use `coord worker --grace` or call stop(timeout=...).",
             loop.name,
             round(timeout, 1),
             names,

@@ -78,6 +78,8 @@ def _run(arguments: Sequence[str], application: str) -> int:
 
 
 def _warnings(command: str, args: argparse.Namespace) -> list[str]:
+    if command == "worker":
+        return []  # the application's `from_env` reports them
     warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
     links = (*setting_warnings.LINKS, "config", "control", "join")
     # Other commands only reach a running member, whose settings may come from the application's code.

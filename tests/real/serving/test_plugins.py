@@ -119,9 +119,12 @@ def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
     def slow_begin_run(timeout):
         steps.append("starting")
         until(lambda: "reopening" in steps)
-        begin_run(timeout)
-        steps.append("started")
+        try:
+            begin_run(timeout)
+        finally:
+            steps.append("ended")
 
+    monkeypatch.setattr("coord._platform.startups.FINISH_SECONDS", 0.0)  # the first stop gives up waiting
     monkeypatch.setattr(backend, "begin_run", slow_begin_run)
     monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
     ran, lifespan = declare(here), asgi.lifespan(here)
@@ -134,7 +137,7 @@ def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
             await asyncio.to_thread(until, lambda: len(ran) == 3)
 
     asyncio.run(main())
-    assert steps[:4] == ["starting", "reopening", "started", "reset"]
+    assert steps[:4] == ["starting", "reopening", "ended", "reset"]
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -217,7 +217,8 @@ def resolve(wanted: DnsName, timeout: float = RESOLVE_SECONDS, look_up: LookUp |
     while True:
         lookup = Lookup(partial(look_up or host_names, wanted.host))
         while not lookup.is_done and clock() < deadline:
-            startups.check()
+            with startups.awaiting_group():
+                startups.check()
             lookup.wait(min(_RETRY_SECONDS, deadline - clock()))
         hosts = lookup.result
         if hosts is not None and len(hosts) >= wanted.members:

@@ -136,7 +136,7 @@ class WorkCall:
                     stack.callback(discard, work := finish(result))
                     wait(work)
 
-        shutdown.precede_process_pools()
+        shutdown.prepare_for_work()
         try:
             copy_context().run(start)
         finally:

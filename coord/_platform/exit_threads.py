@@ -3,8 +3,8 @@
 Python runs the exit hooks of `threading`, which close all executors, then waits for non-daemon threads, and only then
 runs `atexit`.
 
-Do not import `multiprocessing.util` or `concurrent.futures.process` here. The import registers the exit handler that
-waits for child processes, and so changes its order among the application's handlers.
+Never be the first to import `multiprocessing.util`, even through `concurrent.futures.process`. The import registers the
+exit handler that waits for child processes, and so changes its order among the application's handlers.
 """
 
 from __future__ import annotations
@@ -32,8 +32,15 @@ def before_executors_close(hook: Callable[[], None]) -> None:
         threading._register_atexit(hook)  # type: ignore[attr-defined]
 
 
+def preload_process_pools() -> None:
+    """Import process pools, which is impossible during the exit, unless that would reorder the exit handlers."""
+    if "multiprocessing.util" in sys.modules and not has_process_pools():
+        with suppress(ImportError, RuntimeError):  # this Python has none, or the exit has already started
+            import concurrent.futures.process  # noqa: F401
+
+
 def has_process_pools() -> bool:
-    """Return whether the application has imported `ProcessPoolExecutor`, whose module has then registered its hook."""
+    """Return whether `ProcessPoolExecutor` has been imported. Its module has then registered its hook."""
     return hasattr(sys.modules.get("concurrent.futures.process"), "ProcessPoolExecutor")
 
 

@@ -23,7 +23,7 @@ from typing import Protocol
 
 from coord._platform import exit_threads
 from coord._platform.clock import clock
-from coord._platform.forks import WeakOrderedSet, is_multiprocessing_child
+from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
 
@@ -102,6 +102,12 @@ def grace_seconds() -> float:
     return max(_LAST_SECONDS, _grace_started + FINISH_SECONDS - clock())
 
 
+def prepare_for_work() -> None:
+    """Let the work that is about to start use process pools during the exit."""
+    exit_threads.preload_process_pools()
+    precede_process_pools()
+
+
 def precede_process_pools() -> None:
     """Register the hook again if process pools have been imported, because the newest hook runs first."""
     global _precedes_process_pools
@@ -148,7 +154,8 @@ def _hook_into_exit() -> None:
 
 def _hook_into_child_exit() -> None:
     """Cover the children of `multiprocessing` and Celery, which end with `os._exit` and so skip `atexit`."""
-    if is_multiprocessing_child():
+    # `is_multiprocessing_child` would miss an orphan, and the child of a fork server.
+    if (process := sys.modules.get("multiprocessing.process")) and process.parent_process():
         exit_threads.at_multiprocessing_exit(_on_main_ended, _BEFORE_FINALIZERS)
         exit_threads.at_multiprocessing_exit(_stop_after_threads, _AFTER_CHILDREN)
     if signals := sys.modules.get("celery.signals"):

@@ -315,6 +315,51 @@ started.wait()
     assert output(tmp_path, program) == "1"
 
 
+def test_a_child_of_a_fork_server_stops_its_coordinator(tmp_path):
+    child = """
+sys.here = here = connect()
+stop = here._backend.stop
+here._backend.stop = lambda timeout: (stop(timeout), print("stopped", flush=True))
+"""
+    program = f"""
+child = multiprocessing.get_context("forkserver").Process(target=exec, args=({BEGIN + child!r}, {{}}))
+child.start(); child.join()
+"""
+    assert output(tmp_path, program) == "stopped"
+
+
+@needs_threads_at_exit
+def test_a_run_can_import_process_pools_during_the_exit_if_multiprocessing_is_in_use(tmp_path):
+    program = """
+import concurrent.futures, multiprocessing.connection
+here = connect()
+
+@here.schedule("export", "@yearly", immediately=True)
+def export():
+    wait_for_exit(here)
+    with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        print(pool.submit(abs, -1).result())
+
+started.wait()
+"""
+    assert output(tmp_path, program) == "1"
+
+
+def test_a_run_does_not_move_the_wait_for_children_behind_an_exit_handler(tmp_path):
+    program = """
+class Child(multiprocessing.get_context("fork").Process):
+    def join(self):
+        print("joined")
+        self.kill()
+        super().join()
+
+main()
+atexit.register(print, "handler")
+Child(target=time.sleep, args=[100]).start()
+"""
+    assert output(tmp_path, FILES + program).split() == ["kept", "joined", "handler"]
+
+
 def test_a_child_does_not_run_the_exit_handlers_of_its_parent(tmp_path):
     program = """
 def main():

@@ -34,7 +34,9 @@ _DJANGO_COMMANDS = frozenset(
     sqlsequencereset squashmigrations startapp startproject test testserver version""".split()  # noqa: SIM905
 )
 _FLASK_COMMANDS = "shell", "routes"
-_TEST_RUNNERS = ("unittest", "nose2", "nosetests", "trial", "green", "behave", "ward", "_jb_unittest_runner.py")
+_TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
+#: An application may have one of these names too, so they do not overrule a real request.
+_POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
 
 def _program() -> str:
@@ -77,11 +79,13 @@ def is_test_run() -> bool:
 
 def may_be_web_worker() -> bool:
     """Return whether a process that has loaded a web application, but has had no request, should start to serve."""
-    is_other_program = is_dedicated_worker or is_test_run() or _is_test_script() or flask_command() not in ("", "run")
+    is_other_program = is_dedicated_worker or is_test_run() or _may_run_tests() or flask_command() not in ("", "run")
     return not is_other_program and role() is None
 
 
-def _is_test_script() -> bool:
+def _may_run_tests() -> bool:
+    if _program() in _POSSIBLE_TEST_RUNNERS:
+        return True
     test_case = getattr(sys.modules.get("unittest"), "TestCase", ())
     values = list(getattr(sys.modules.get("__main__"), "__dict__", {}).values())
     return any(issubclass(type(value), type) and issubclass(value, test_case) for value in values)

@@ -37,16 +37,26 @@ def has_loaded() -> bool | None:
     uWSGI runs a `--wsgi-file` without importing it.
     """
     with suppress(AttributeError, LookupError):
+        if _is_first_process():
+            return False
         if is_worker() and (api := _api()).masterpid():  # only a master keeps the list of workers
             return bool(api.workers()[api.worker_id() - 1]["apps"])
     return None
 
 
+def _is_first_process() -> bool:
+    api = _api()
+    return api is not None and not (api.worker_id() or api.mule_id() or getattr(api, "i_am_the_spooler", bool)())
+
+
 def is_master() -> bool:
     """Return whether this is the uWSGI process that loads the application and then forks the workers."""
-    if (api := _api()) is None or api.worker_id() or api.mule_id() or getattr(api, "i_am_the_spooler", bool)():
-        return False
-    return bool(api.masterpid() or api.numproc > 1)
+    return _is_first_process() and bool(_api().masterpid() or _api().numproc > 1)
+
+
+def handles_requests() -> bool:
+    """Return whether this is a worker, or uWSGI's only process, which becomes one after loading the application."""
+    return is_worker() or (_is_first_process() and not is_master())
 
 
 def forks_without_hooks() -> bool:

@@ -16,13 +16,14 @@ from typing import Any, Protocol, TypeVar
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._durations import in_seconds
-from coord._features.calls.caller import caller_of
+from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps
 from coord._features.checks import timeout_seconds
 from coord._features.coordinator import Coordinator
 from coord._platform.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
+from coord._platform.forks import WeakOrderedSet
 from coord._platform.threads import Cancellation, ReentrantEvent
 from coord.aio.callbacks import Callbacks, block_on, hook_thread
 from coord.errors import Unavailable
@@ -37,6 +38,15 @@ _CALLS, _UPDATES, _CLEANUP = "calls", "updates", "cleanup"
 #: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
 _QUEUED_SECONDS = 0.05
 
+#: The callbacks of each async handle that wraps a coordinator.
+_CALLBACKS: CallerVar[WeakOrderedSet[Callbacks]] = CallerVar(WeakOrderedSet, per_run=False)
+
+
+def bind_handles(caller: Caller) -> None:
+    """Give the current event loop to each async handle of `caller` that has none, whichever handle a host was given."""
+    for callbacks in _CALLBACKS.get(caller).all():
+        callbacks.bind()
+
 
 class Bridge:
     """Runs blocking calls on threads. The threads are created on demand, so a bridge survives restarts and forks."""
@@ -45,6 +55,7 @@ class Bridge:
         self.sync = sync
         self.caller = caller_of(sync)
         self.callbacks = Callbacks()
+        _CALLBACKS.get(self.caller).add(self.callbacks)
         self.callbacks.bind()
         self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}
         #: The loop whose end releases the threads.

@@ -40,7 +40,8 @@ def coordinator_in(name: str, found: object) -> Handle:
         return coordinator_in(name, extensions["coord"].here)
     if inspect.isfunction(found):
         raise CommandError(f"{name} requires arguments. Name a function without any that calls it.", USAGE)
-    raise CommandError(f"{name} gives an object of type {type(found).__name__}, not a coordinator. {_REMEDY}", USAGE)
+    remedy = _suggestion(name.partition(":")[0])
+    raise CommandError(f"{name} gives an object of type {type(found).__name__}, not a coordinator. {remedy}", USAGE)
 
 
 @contextmanager

@@ -21,12 +21,12 @@ from coord._features.calls.caller import caller_of
 from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
 from coord._platform import frameworks, green_threads, logs
+from coord._platform.clock import clock
 from coord._platform.shutdown import FINISH_SECONDS
-from coord.aio.bridge import bridge_of, spawn
+from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
 from coord.cli.control import seconds
 from coord.cli.subparsers import Subparsers
-from coord.contrib._plugin import asynchronous
 from coord.errors import AuthenticationError, Unavailable
 
 _log = logs.Log("coord.host")
@@ -34,7 +34,7 @@ _log = logs.Log("coord.host")
 #: Seconds between two checks for a signal.
 _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 1.0
-#: Seconds that Python gets for its exit if work has outlasted the grace period.
+#: Seconds that Python gets for its exit after the grace period.
 _EXIT_SECONDS = 3.0
 
 
@@ -101,8 +101,8 @@ class _Worker:
         supervisor.result()
 
     def _prepare(self, found: object) -> Coordinator:
-        handle = asynchronous(application.coordinator_in(self._name, found))
-        bridge_of(handle).callbacks.bind(replace=True)
+        handle = application.coordinator_in(self._name, found)
+        bind_handles(caller_of(handle))
         self._is_loading = False
         self._handle_signals()  # the application may have installed handlers that are meant for its web server
         _log_to_stderr()
@@ -115,7 +115,7 @@ class _Worker:
         caller.serving.request(Evidence.DEDICATED)
         if caller.starter is not None:
             caller.starter.reopen()
-        return handle.sync
+        return handle if isinstance(handle, Coordinator) else handle.sync
 
     def _handle_signals(self) -> None:
         signal.signal(signal.SIGTERM, self._on_signal)
@@ -144,9 +144,9 @@ class _Worker:
         if not self._has_signal:
             serving.result()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
+        deadline = clock() + self._grace
         here.stop(self._grace)
-        if caller_of(here).jobs.timed_out:
-            threading.Thread(target=_force_exit, name="coord-exit", daemon=True).start()
+        threading.Thread(target=_force_exit, args=(deadline,), name="coord-exit", daemon=True).start()
 
     def _serve(self, here: Coordinator) -> None:
         caller = caller_of(here)
@@ -165,9 +165,11 @@ class _Worker:
             here.wait()
 
 
-def _force_exit() -> None:
-    """End the process even if abandoned work blocks the event loop or a thread pool. Its lock is about to expire."""
-    time.sleep(_EXIT_SECONDS)
+def _force_exit(deadline: float) -> None:
+    """End the process after the grace period, even if the application blocks the event loop or keeps a thread."""
+    time.sleep(max(0.0, deadline - clock()) + _EXIT_SECONDS)
+    _log.warning("The application is still busy after the grace period. Exiting without waiting for it.")
+    logs.flush(_EXIT_SECONDS)
     with suppress(OSError, ValueError):
         sys.stdout.flush()
     os._exit(OK)

@@ -15,7 +15,7 @@ from coord._features.calls.serving import Evidence
 from coord._platform.event_loops import outcome_of
 from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS
-from coord.aio.bridge import bridge_of, spawn
+from coord.aio.bridge import bind_handles, bridge_of, spawn
 from coord.contrib._plugin import check_sigterm, serve_in_background
 from coord.errors import Unavailable
 
@@ -47,6 +47,7 @@ class Steps:
                 await bridge_of(self._here).await_start(self._connect_seconds)
 
     def serve(self) -> None:
+        bind_handles(self._caller)
         self._caller.serving.suspend("")
         if self._serves:
             serve_in_background(self._caller, Evidence.REQUESTS)
@@ -73,6 +74,10 @@ class _State(Enum):
     ENDED = auto()
 
 
+class _NotALifespan(Exception):
+    """Ends an application that takes the lifespan for a request."""
+
+
 class Relay:
     """Passes the lifespan events between a server and an application, and answers for an application that does not."""
 
@@ -81,6 +86,7 @@ class Relay:
         self._from_server = receive
         self._to_server = send
         self._state = _State.NEW
+        self._startup_event: Any = None
 
     async def run(self, application: Application, scope: Any) -> None:
         self._startup_event = await self._from_server()
@@ -104,13 +110,15 @@ class Relay:
     async def _call(self, application: Application, scope: Any) -> None:
         try:
             await application(scope, self._receive, self._send)
+        except _NotALifespan:
+            pass
         except Exception:
-            if self._state is _State.ENDED:
-                raise
             if self._state is _State.STOPPING:
                 await self._fail("shutdown")
+            elif self._state is _State.RUNNING:
+                _log.exception("The application's lifespan raised an exception. The background work continues.")
             elif self._state is not _State.NEW:  # that is how an application such as Django's declines the protocol
-                _log.exception("The application's lifespan raised an exception. The server continues without it.")
+                raise  # the server decides whether to continue
 
     async def _fail(self, phase: str) -> None:
         # A server takes an exception to mean that lifespans are not supported, and would continue.
@@ -120,6 +128,8 @@ class Relay:
         if self._state is _State.NEW:
             self._state = _State.STARTING
             return self._startup_event
+        if self._state is _State.STARTING:
+            raise _NotALifespan
         event = await self._from_server()
         if event["type"] == "lifespan.shutdown":
             self._state = _State.STOPPING
@@ -128,7 +138,7 @@ class Relay:
 
     async def _send(self, event: Any) -> None:
         if not event["type"].startswith("lifespan."):
-            raise RuntimeError(f"The application answered a lifespan event with {event['type']!r}.")
+            raise _NotALifespan
         if event["type"] == "lifespan.startup.complete":
             self._state = _State.RUNNING
             self._steps.serve()

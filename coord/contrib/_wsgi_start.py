@@ -55,8 +55,9 @@ def serve_in_forked_workers(caller: Caller) -> None:
     Raises ConfigurationError if uWSGI runs no threads.
     """
     uwsgi.check_thread_support()
-    _loaded_in[caller] = os.getpid()
-    forks.after_fork(_after_fork)
+    if not uwsgi.is_worker() and not gunicorn.is_worker():  # a worker's children inherit uWSGI's worker id
+        _loaded_in[caller] = os.getpid()
+        forks.after_fork(_after_fork)
 
 
 def _after_fork() -> None:
@@ -96,6 +97,9 @@ def _wait_and_serve(caller: Caller, importing: list[Any], seconds: float) -> Non
         if caller.serving.evidence >= Evidence.REQUESTS:
             return
         time.sleep(_POLL_SECONDS)
+    assert caller.starter is not None
+    caller.starter.reopen()  # before the delay, so that a `stop` during the delay is final
     time.sleep(seconds)
     if caller.serving.evidence < Evidence.REQUESTS and frameworks.may_be_web_worker():
-        serve_in_background(caller, Evidence.LOADED)
+        caller.serving.request(Evidence.LOADED)
+        caller.starter.connect_soon()

@@ -20,7 +20,7 @@ from coord._features.calls.serving import Evidence
 from coord._platform import frameworks
 from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log
-from coord.aio.bridge import bridge_of
+from coord.aio.bridge import bind_handles, bridge_of
 from coord.contrib._asgi_lifespan import Application as Application
 from coord.contrib._asgi_lifespan import Relay, Steps
 from coord.contrib._plugin import Handle, asynchronous, restartable, serve_in_background
@@ -45,7 +45,7 @@ class Middleware:
 
     The work starts after the application's own startup, and gets 20 s to finish before its shutdown. Both can use
     `here`. Without lifespan events, the work starts with the first request at the latest. If the group is unavailable,
-    the worker logs a warning and keeps retrying. Tests run no work, except inside `coord.testing.in_memory`.
+    the worker logs a warning and keeps retrying. Tests start no work, except inside `coord.testing.in_memory`.
     """
 
     def __init__(self, app: Application, here: Handle) -> None:
@@ -82,6 +82,7 @@ class Middleware:
     def _serve_without_lifespan(self) -> None:
         caller = self._caller
         has_own_start = caller.serving.evidence is Evidence.STARTED
+        bind_handles(caller)
         serve_in_background(caller, Evidence.REQUESTS)
         if caller.serving.wanted is not False and caller.declares_work and not (has_own_start or _has_reactor()):
             _log.warning(
@@ -99,7 +100,6 @@ class Middleware:
 
         def start() -> None:
             if running_event_loop() is not None and not frameworks.is_test_run():
-                bridge_of(self._here).callbacks.bind()
                 steps.serve()
                 reactor.addSystemEventTrigger("before", "shutdown", finish)
 

@@ -109,7 +109,7 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
 def _is_server() -> bool:
     return (
         gunicorn.is_worker()
-        or uwsgi.is_worker()
+        or uwsgi.handles_requests()
         or frameworks.flask_command() == "run"
         or _GRANIAN in (multiprocessing.current_process().name, threading.current_thread().name)
     )

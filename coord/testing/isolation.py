@@ -77,5 +77,6 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
         caller.starter = starter
         caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
         caller.serving.disabled = disabled
+        caller.serving.forget_requests()  # a later test must not serve in the real group
         RUN_TRIGGERED.set(caller, triggered)
         set_backend(handle, backend)

@@ -142,6 +142,9 @@ class Serving:
             )
         self._apply_soon()
 
+    def forget_requests(self) -> None:
+        self._requests.clear()
+
     def expect_start(self, check: Callable[[], None]) -> None:
         """Call the method `check` once the coordinator should have started. Safe in a fork hook."""
         is_wanted = self.explicit and self.wanted

@@ -111,7 +111,10 @@ class Turn:
             return False
         if not self.schedule.can_run():
             if self._is_unreported("event loop"):
-                _log.warning("Async schedules cannot run in this process. Use the coordinator on a running event loop.")
+                _log.warning(
+                    "Async schedules cannot run in this process. Use the coordinator on a running event loop, as under "
+                    "an ASGI server, or in `coord worker` without gevent."
+                )
             return False
         return self.schedule.is_responsive(loop, on_response)
 

@@ -62,7 +62,8 @@ def scripted(script):
         ("", "startup.complete shutdown.complete"),
         ("raise", "startup.complete shutdown.complete"),
         ("http.response.start", "startup.complete shutdown.complete"),
-        ("receive raise", "startup.complete shutdown.complete"),
+        ("receive receive", "startup.complete shutdown.complete"),
+        ("receive lifespan.startup.complete raise", "startup.complete shutdown.complete"),
         ("receive lifespan.startup.complete", "startup.complete shutdown.complete"),
         ("receive lifespan.startup.complete receive raise", "startup.complete shutdown.failed"),
         ("receive lifespan.startup.failed", "startup.failed"),
@@ -74,9 +75,15 @@ def test_the_server_gets_one_response_to_each_event(here, caplog, script, respon
     app = asgi.Middleware(scripted(script), here)
     assert run_lifespan(app, meanwhile=lambda: until(lambda: elected)) == responses.split()
     assert bool(elected) == (responses != "startup.failed")
-    assert ("the application's error" in caplog.text) == (script == "receive raise")
+    assert ("the application's error" in caplog.text) == script.endswith("complete raise")
     with pytest.raises(coord.ClosedError):
         here.config.get("key")
+
+
+def test_an_exception_during_the_startup_reaches_the_server_and_starts_no_work(here):
+    with pytest.raises(ValueError, match="the application's error"):
+        run_lifespan(asgi.Middleware(scripted("receive raise"), here))
+    assert caller_of(here).serving.awaits_request
 
 
 @pytest.mark.parametrize("wrap", [asgi.Middleware, asgi.with_lifespan])
@@ -130,6 +137,7 @@ def test_a_known_runner_gets_work_only_in_memory(here, directory, monkeypatch):
     with coord.testing.in_memory(here):
         run_lifespan(app, TEST_CLIENT, lambda: until(lambda: "leader" in ran))
     assert "leader" in ran
+    assert caller_of(here).serving.awaits_request
     assert not (directory / "data").exists()
 
 

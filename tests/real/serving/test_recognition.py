@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from types import SimpleNamespace
 
 import pytest
 
 import coord
 from coord._platform import frameworks, gunicorn, instances, uwsgi
-from coord.contrib import wsgi
+from coord.contrib import _wsgi_start, wsgi
 from frameworks.server import run
 from serving.test_rules import declare, script
 from support.waiting import until
@@ -34,6 +35,25 @@ def test_a_real_request_overrules_any_role(here, monkeypatch):
     Coord(here, app)
     app.test_client().get("/", environ_base={"REMOTE_PORT": "40000"})
     until(lambda: len(ran) == 3)
+
+
+def test_the_name_of_a_package_is_not_enough_to_ignore_requests(here, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["/srv/ward/__main__.py"])
+    assert not frameworks.is_test_run()
+
+
+def test_a_stop_before_the_delayed_start_is_final(here, monkeypatch):
+    monkeypatch.setattr(_wsgi_start, "time", SimpleNamespace(sleep=lambda seconds: here.stop()))
+    wsgi.serve(here)
+    until(lambda: "coord-plugin" not in [thread.name for thread in threading.enumerate()])
+    with pytest.raises(coord.ClosedError):
+        here.config.get("key")
+
+
+def test_the_children_of_a_uwsgi_worker_are_not_taken_for_workers(here, monkeypatch):
+    monkeypatch.setattr(uwsgi, "_api", lambda: SimpleNamespace(worker_id=lambda: 1, has_threads=1))
+    _wsgi_start.serve_in_forked_workers(here._caller)
+    assert here._caller not in _wsgi_start._loaded_in
 
 
 @pytest.mark.parametrize("missing", ["pid", "booted", "alive", "nr", "max_requests", "log"])

@@ -14,7 +14,7 @@ from serving.events import events
 from support.ports import free_port
 from support.waiting import until
 
-for module in "daphne", "fastapi", "granian", "gunicorn", "pyuwsgi", "quart", "uvicorn", "waitress":
+for module in "daphne", "fastapi", "granian", "gunicorn", "hypercorn", "pyuwsgi", "quart", "uvicorn", "waitress":
     if find_spec(module) is None:
         pytest.skip(f"{module} is not installed", allow_module_level=True)
 
@@ -34,6 +34,9 @@ ROWS = {
     "gunicorn": Row("gunicorn serving.shop:flask() --bind unix:{socket}"),
     "gunicorn-custom": Row("serving.shop"),
     "uwsgi": Row(f"{UWSGI} --processes 1 --module serving.shop:flask()"),
+    "uwsgi-single": Row(
+        "frameworks.run_uwsgi --enable-threads --http-socket {socket} --module serving.shop:flask()", stop=signal.SIGINT
+    ),
     "granian": Row("granian serving.shop:flask --factory --interface wsgi --uds {socket}", needs_request=True),
     "waitress": Row(
         "waitress --unix-socket {socket} --call serving.shop:flask",

@@ -73,10 +73,18 @@ async def job():
     say("running")
     {hang}
 """
-    with worker(directory, source, "shop:async_here", "--grace", "0.5") as server:
+    with worker(directory, source, "shop:here", "--grace", "0.5") as server:
         await_log(server, "<running>")
         assert server.stop() == 0
         assert "may run again elsewhere: stuck" in server.log()
+
+
+def test_a_thread_cannot_keep_the_process_beyond_the_grace_period(directory):
+    source = "threading.Thread(target=time.sleep, args=[999]).start()"
+    with worker(directory, source, "shop:here", "--grace", "0") as server:
+        await_log(server, "runs the background work")
+        assert server.stop() == 0
+        assert "still busy after the grace period" in server.log()
 
 
 def test_a_job_can_terminate_its_forked_child(directory):
@@ -111,8 +119,9 @@ def test_under_gevent_work_does_not_count_as_async(directory):
 @pytest.mark.parametrize("group_starts", [True, False])
 def test_the_worker_waits_for_its_group(directory, group_starts):
     address = f"ipc://{directory}/member"
-    with worker(directory, "", "shop:here", COORD_ENDPOINTS=address) as server:
+    with worker(directory, "here._caller.starter._timeout = 0.5", "shop:here", COORD_ENDPOINTS=address) as server:
         await_log(server, "shop:here has no schedule")
+        await_log(server, "keeps retrying")
         if group_starts:
             with coord.Node(bind=address, registry=None):
                 await_log(server, "runs the background work of shop:here")

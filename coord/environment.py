@@ -20,8 +20,8 @@ from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import CallerVar, HasCaller, caller_of
 from coord._features.calls.serving import Serving
 from coord._features.coordinator import Coordinator, backend_of
-from coord._platform import setting_warnings, shutdown, variables
-from coord._platform.logs import Log
+from coord._platform import frameworks, setting_warnings, shutdown, variables
+from coord._platform.logs import Log, warn_in_test
 from coord._platform.paths import expand_path
 from coord._platform.strings import plain
 from coord.client import Client
@@ -124,6 +124,8 @@ def from_env(
     # Not now, because applications often configure logging after they have imported their coordinator.
     caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
     caller.at_each_start(_LateVariables(caller.serving, settings, keys).watch)
+    if "PYTEST_CURRENT_TEST" not in os.environ:  # otherwise a test or a fixture has chosen this deployment
+        caller.at_each_start(partial(_report_test_use, caller.serving))
     _CHOSEN.set(caller, (settings, keys))
     return here
 
@@ -258,6 +260,14 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
         on_fork="attach",
         **{name: getattr(settings, name) for name in _MEMBERSHIP},
     )
+
+
+def _report_test_use(serving: Serving, loop: Loop) -> None:
+    if frameworks.is_test_run() and serving.awaits_request and not serving.always:
+        warn_in_test(
+            "A test has used coord in the application's real group. Run the tests inside coord.testing.in_memory(here)."
+            " If they need the real group, call start() first."
+        )
 
 
 def _log_deployment(serving: Serving, deployment: str, warning: str, loop: Loop) -> None:

@@ -14,6 +14,7 @@ import os
 import sys
 import threading
 import time
+import warnings
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -106,6 +107,14 @@ def blocking_logger(name: str) -> logging.Logger:
     logger.addFilter(_escape)
     _loggers.add(logger)
     return logger
+
+
+def warn_in_test(message: str) -> None:
+    """Show a warning without failing the test. Test runners hide the log of a test that passes."""
+    try:
+        warnings.warn(message, RuntimeWarning, stacklevel=2)
+    except RuntimeWarning:  # a filter has made it an error
+        Log("coord.host").warning("%s", message)
 
 
 def enable_all() -> None:

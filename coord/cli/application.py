@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import importlib
 import inspect
 import os
@@ -22,13 +23,15 @@ _REMEDY = "Name the result of coord.from_env, a Flask application with coord's e
 def load(name: str) -> object:
     """Return the object that "module:name" names, or its result if it is a factory. That result may be awaitable."""
     if (match := _NAME.fullmatch(name)) is None:
-        raise CommandError(f"{name!r} is not an import path. Use MODULE:NAME, such as shop.jobs:here.", USAGE)
+        raise CommandError(f"{name!r} is not an import path. Use MODULE:NAME, without arguments.", USAGE)
     with loading(name):
         found = _import(match[1])
         for attribute in match[2].split("."):
             if not hasattr(found, attribute):
-                raise CommandError(f"{name} does not exist. {_suggestion(match[1])}", USAGE)
+                raise CommandError(f"{name} does not exist. {_suggestion(match[1], attribute)}", USAGE)
             found = getattr(found, attribute)
+        if inspect.isfunction(found) and hasattr(found, "trigger"):
+            raise CommandError(f"{name} is a job. {_suggestion(match[1])}", USAGE)
         return found() if _is_factory(found) else found
 
 
@@ -41,7 +44,9 @@ def coordinator_in(name: str, found: object) -> Handle:
     if inspect.isfunction(found):
         raise CommandError(f"{name} requires arguments. Name a function without any that calls it.", USAGE)
     remedy = _suggestion(name.partition(":")[0])
-    raise CommandError(f"{name} gives an object of type {type(found).__name__}, not a coordinator. {remedy}", USAGE)
+    raise CommandError(
+        f"{name} resolves to an object of type {type(found).__name__}, not a coordinator. {remedy}", USAGE
+    )
 
 
 @contextmanager
@@ -68,9 +73,11 @@ def _import(module: str) -> Any:
         raise CommandError(f"There is no module {module!r}. {remedy}", USAGE) from None
 
 
-def _suggestion(module: str) -> str:
+def _suggestion(module: str, typo: str = "") -> str:
+    variables = vars(sys.modules[module])
+    names = difflib.get_close_matches(typo, variables, 1)
     # `isinstance` would evaluate lazy objects, such as Django's settings.
-    names = [name for name, value in vars(sys.modules[module]).items() if issubclass(type(value), Handle)]
+    names += [name for name, value in variables.items() if issubclass(type(value), Handle)]
     return f"Did you mean {module}:{names[0]}?" if names else _REMEDY
 
 

@@ -46,7 +46,7 @@ def on_request(caller: Caller, environ: Mapping[str, Any]) -> None:
 
 def _is_from_server(environ: Mapping[str, Any]) -> bool:
     # The test clients of Werkzeug, httpx and WebTest set none of these. Adapters from ASGI may set only the last.
-    return "SERVER_SOFTWARE" in environ or "REMOTE_PORT" in environ or bool(environ.get("wsgi.multiprocess"))
+    return any(map(environ.get, ("SERVER_SOFTWARE", "REMOTE_PORT", "wsgi.file_wrapper", "wsgi.multiprocess")))
 
 
 def serve_in_forked_workers(caller: Caller) -> None:

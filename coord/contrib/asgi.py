@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import warnings
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from contextvars import ContextVar
@@ -19,7 +18,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._features.calls.serving import Evidence
 from coord._platform import frameworks
 from coord._platform.event_loops import running_event_loop
-from coord._platform.logs import Log
+from coord._platform.logs import Log, warn_in_test
 from coord.aio.bridge import bind_handles, bridge_of
 from coord.contrib._asgi_lifespan import Application as Application
 from coord.contrib._asgi_lifespan import Relay, Steps
@@ -196,12 +195,8 @@ def _serves_even_in_tests(caller: Caller) -> bool:
     if caller.serving.always or not frameworks.is_test_run():
         return True
     if caller.serving.wanted is None:
-        message = (
+        warn_in_test(
             "This test runs the application's lifespan, which starts coord's background work in the real group. Use "
             "coord.contrib.asgi.Middleware or coord.testing.in_memory. If the test needs that work, set COORD_SERVE=1."
         )
-        try:
-            warnings.warn(message, RuntimeWarning, stacklevel=1)  # test runners hide the log of a test that passes
-        except RuntimeWarning:  # a filter has made it an error
-            _log.warning(message)
     return caller.serving.wanted is not False

@@ -207,7 +207,7 @@ class Serving:
         if (role := frameworks.role()) and role.kind in excluded:
             return Exemption(role.reason)
         if self.awaits_request and not wanted:
-            return Exemption("neither start() nor a plugin has told it to serve")
+            return Exemption("start() has not been called, and no plugin has seen a server or a request")
         return None
 
     def add(self, work: ServedWork, loop: Loop) -> None:
@@ -292,8 +292,8 @@ class Serving:
             if unserved != self.unserved:
                 _log.warning(
                     "No process serves %s. %s declares this work but does not run it, because %s. Start a worker "
-                    "that serves it, or check that worker's log. If this process should serve it, add a plugin from "
-                    "coord.contrib or set COORD_SERVE=1.",
+                    "that serves it, or check that worker's log. If this process should serve it, set COORD_SERVE=1, "
+                    "or use a plugin from coord.contrib, which may wait for the first request.",
                     *arguments,
                 )
             self._set_unserved(loop, unserved)

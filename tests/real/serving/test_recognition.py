@@ -33,7 +33,7 @@ def test_a_real_request_overrules_any_role(here, monkeypatch):
     ran = declare(here)
     app = flask.Flask("shop")
     Coord(here, app)
-    app.test_client().get("/", environ_base={"REMOTE_PORT": "40000"})
+    app.test_client().get("/", environ_base={"wsgi.file_wrapper": iter})  # uWSGI may set no other sign
     until(lambda: len(ran) == 3)
 
 
@@ -128,6 +128,13 @@ for reloads in False, True:
     werkzeug.serving.run_simple("127.0.0.1", 0, print, use_reloader=reloads)
 """
     assert script(directory, source).split() == ["None", "supervisor"]
+
+
+def test_a_test_that_calls_the_applications_real_group_is_warned(directory, monkeypatch):
+    monkeypatch.delenv("PYTEST_CURRENT_TEST")
+    (directory / "shop.py").write_text(APPLICATION)
+    (directory / "test_shop.py").write_text("from shop import here\ndef test(): here.config.get('key')")
+    assert "RuntimeWarning: A test has used coord" in run("-m", "pytest", directory=directory)
 
 
 APPLICATION = """

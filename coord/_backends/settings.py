@@ -17,6 +17,7 @@ import coord.peer_list as peer_list
 from coord._backends.stores import Store, store_of
 from coord._consensus.security.keys import Keys, with_allowed
 from coord._platform import variables
+from coord._platform.passwords import without_passwords
 from coord._platform.paths import expand_path
 from coord._platform.strings import decode_settings, split_list, unquote
 from coord._platform.time_text import parse_duration
@@ -35,9 +36,6 @@ _BEFORE_UNIT = r"(?<=\d)\s+(?=[a-zA-Z]+\b(?!\s*=))"
 #: One item of COORD_OPTIONS. White space and commas separate items, except around "=", within brackets or quotes, and
 #: before a unit.
 _OPTION = re.compile(rf"""[^\s,=]*\s*=\s*(?:"[^"=]*"|'[^'=]*')?(?:[\[(][^\])]*[\])]|[^\s,]|{_BEFORE_UNIT})*|[^\s,]+""")
-#: The login of a URL, from the colon before the password. An abstract socket, ipc://@NAME, has none.
-_LOGIN = re.compile(r"(?<!ipc)(://[^:/@\s]*:)(?!PASSWORD@)\S*@")
-_PASSWORD_OPTION = re.compile(r"(password=)\S+", re.I)
 _KEY = re.compile(r"[0-9a-fA-F]{64}")
 
 
@@ -152,7 +150,7 @@ class Settings:
                 for setting in dict.fromkeys(re.findall(r"\b(\w+)=", message)):
                     if (name := "secret" if setting == "keys" else setting) in _SETTABLE - self.sources.keys():
                         message += f" {name_of(name)} sets {setting}."
-            if (message := _without_passwords(message)) == str(error):
+            if (message := without_passwords(message)) == str(error):
                 raise
             raise ConfigurationError(message) from None
 
@@ -166,10 +164,6 @@ _MENTIONS = {
 }
 
 
-def _without_passwords(text: str) -> str:
-    return _PASSWORD_OPTION.sub(r"\1***", _LOGIN.sub(r"\1***@", text))
-
-
 def read(
     environment: Mapping[str, str], flags: Mapping[str, Any] | None = None, config: str | None = None
 ) -> tuple[dict[str, Any], dict[str, str]]:
@@ -181,7 +175,7 @@ def read(
     try:
         in_file = _read_file(path) if path else {}
     except ConfigurationError as error:
-        raise ConfigurationError(_without_passwords(f"{'' if config else 'COORD_CONFIG: '}{error}")) from None
+        raise ConfigurationError(without_passwords(f"{'' if config else 'COORD_CONFIG: '}{error}")) from None
     in_variables, flags = _read_variables(environment), flags or {}
     sources = dict.fromkeys(in_file, str(path)) | {setting: name_of(setting) for setting in in_variables}
     return {**in_file, **in_variables, **flags}, {name: source for name, source in sources.items() if name not in flags}
@@ -222,7 +216,7 @@ def _read_variables(environment: Mapping[str, str]) -> dict[str, Any]:
         if peers := variables.text("peers", environment):
             found["peers"] = peer_list.read(peers, "COORD_PEERS", environment)
     except ConfigurationError as error:
-        raise ConfigurationError(_without_passwords(str(error))) from None
+        raise ConfigurationError(without_passwords(str(error))) from None
     if options := variables.text("options", environment):
         found["options"] = parse_options(_OPTION.findall(options), "COORD_OPTIONS")
     found |= {name: variables.switch(name, environment) for name in SWITCHES}

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
+from coord._platform.passwords import without_passwords
 from coord._platform.threads import ReentrantEvent
 from coord.errors import CoordError
 
@@ -61,4 +62,4 @@ def _problem(healthcheck: Callable[[], object]) -> str:
             return "the health check returned a future instead of its result"
         return "" if healthy else "the health check failed"
     except Exception as error:
-        return f"the health check raised {error!r}"
+        return without_passwords(f"the health check raised {error!r}")

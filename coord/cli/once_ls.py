@@ -86,7 +86,9 @@ def _raise_unless_refused(error: CommandError) -> None:
 
 
 def _entries(runs: list[tuple[JobSummary, Any]], schedules: dict[str, ScheduleSummary]) -> list[dict[str, Any]]:
-    entries = [{"name": run.name, "key": run.key, **record, "state": run.state} for run, record in runs]
+    entries = [
+        {"name": run.name, "key": run.key, **record, "state": run.state, "error": run.error} for run, record in runs
+    ]
     for name in sorted(schedules.keys() - {run.name for run, _ in runs}):
         entries.append({"name": name, "key": period_key(schedules[name].next), **_NO_RECORD})
     for entry in entries:

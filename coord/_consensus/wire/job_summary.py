@@ -8,6 +8,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from coord._consensus.machine.job_usage import RECORDS as RECORDS
+from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 
 #: The prefix of a job's lock. The job's name follows.
@@ -90,5 +91,5 @@ def number_in(value: object) -> float | None:
 
 
 def text_in(value: object) -> str:
-    """Return a string field of a record, shortened, or "" if the value is not a string."""
-    return shortened(value, TEXT_LENGTH_MAX) if isinstance(value, str) else ""
+    """Return a string field of a record, shortened and without passwords, or "" if the value is not a string."""
+    return shortened(without_passwords(value), TEXT_LENGTH_MAX) if isinstance(value, str) else ""

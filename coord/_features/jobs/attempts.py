@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from coord._consensus.wire.job_state import StoredRun, revision_in
 from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, RUNNING, number_in, summarize, text_in
+from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 
 #: A record keeps this many earlier attempts, and this many characters of each error and traceback.
@@ -63,7 +64,7 @@ def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
     for fields in [*_earlier(record), record] if isinstance(record, dict) else ():
         if (run := summarize(path, fields)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
-            traceback = shortened(str(fields.get("traceback", "")), TRACEBACK_LENGTH_MAX)
+            traceback = shortened(without_passwords(str(fields.get("traceback", ""))), TRACEBACK_LENGTH_MAX)
             is_last = fields.get("is_last") is True
             delay = number_in(fields.get("retry")) if state == FAILED and not is_last else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay

@@ -30,6 +30,7 @@ from coord._features.jobs.records import (
     record_path,
     retry_path,
 )
+from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 
 if TYPE_CHECKING:
@@ -277,7 +278,7 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
         # An exception's text may contain lone surrogates, as file names do.
-        error, traceback = (text.encode(errors="backslashreplace").decode() for text in failure)
+        error, traceback = (without_passwords(text).encode(errors="backslashreplace").decode() for text in failure)
         delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
         ended = record | {"state": FAILED, "ended": now, "failures": failures, "retry": delay}
         ended["error"] = shortened(error, ERROR_LENGTH_MAX)

@@ -9,6 +9,7 @@ from types import FrameType
 
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 from coord._platform.interrupts import ignoring
+from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 from coord._platform.tracebacks import application_traceback, is_internal
 
@@ -48,14 +49,15 @@ def describe(error: BaseException) -> str:
             if error.filename not in error.args[2:]:
                 text = f"{type(error).__name__}({', '.join(map(repr, error.args + names))})"
         if len(text) <= ERROR_LENGTH_MAX and (error.args or not str(error)):
-            return text
-        return f"{type(error).__name__}: {error}"
+            return without_passwords(text)
+        return without_passwords(f"{type(error).__name__}: {error}")
     return type(error).__name__
 
 
 def traceback_of(error: BaseException) -> str:
     """Return the traceback of `error`, without coord's frames above the job's function."""
     parts = traceback.format_exception(type(error), error, application_traceback(error))
+    parts = [without_passwords(part) for part in parts]
     if sum(map(len, parts)) > TRACEBACK_LENGTH_MAX:
         # A record keeps the start and the end. A long message must leave room there for the frames.
         parts = [shortened(part, TRACEBACK_LENGTH_MAX // 4) for part in parts]

@@ -25,6 +25,7 @@ from coord._features.transactions.resource import Resource
 from coord._member.replica import member_of
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
+from coord._platform.passwords import without_passwords
 from coord.errors import ConfigurationError, TransactionAborted
 
 _log = Log("coord.transactions")
@@ -126,7 +127,8 @@ class ThreePhaseParticipant:
                     branch.participant.tpc_prepare()
         except Exception as error:
             # The transaction coordinator uses this exact wording to decide whether the transaction is retryable.
-            return (), f"member {self._loop.name!r} {'failed' if is_retryable(error) else 'voted no'}: {error!r}"
+            outcome = "failed" if is_retryable(error) else "voted no"
+            return (), without_passwords(f"member {self._loop.name!r} {outcome}: {error!r}")
         return tuple(branch.key for branch in branches), ""
 
     def _begin(self, stack: ExitStack, id: str, name: str, arguments: list[Any]) -> Branch:

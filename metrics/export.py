@@ -149,7 +149,8 @@ def _serve(address: Address, health: Health, registry: Registry, unexport: Calla
             "processes share a member through coord.open."
         ) from error
     forks.register(server)
-    _log.info("Serving metrics, health checks and the status page on port %d.", server.server_port)
+    log = _log.debug if address.port else _log.info  # the system has chosen the port
+    log("Serving metrics, health checks and the status page on port %d.", server.server_port)
 
     def close() -> None:
         forks.unregister(server)
@@ -174,7 +175,7 @@ class _SharedPort:
         except ConfigurationError as error:
             if getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
                 raise
-            _log.info("Another process serves metrics on %s. This process takes over if that one exits.", address.text)
+            _log.debug("Another process serves metrics on %s. This process takes over if that one exits.", address.text)
 
     def _listen(self) -> None:
         with self._lock:

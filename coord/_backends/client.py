@@ -28,6 +28,7 @@ from coord._consensus.wire.owner_names import tagged
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.calls.lifecycle import Lifecycle
+from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
@@ -163,6 +164,7 @@ class ClientBackend:
                 is_attached = self._await_attached(loop, deadline)
             if not is_attached:
                 raise self._caller.no_answer(True, timeout)
+            loop.periodic_tasks.append(OutageMonitor(loop, self._caller.view))
             self._caller.started()
         except BaseException:
             if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run

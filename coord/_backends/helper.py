@@ -10,7 +10,6 @@ Workers of earlier releases exchange the same messages with `coord.cli.helper`, 
 
 from __future__ import annotations
 
-import logging
 import os
 import queue
 import threading
@@ -242,6 +241,4 @@ def _forward(name: str, level: int, text: str) -> None:
 
     The application's handlers run on another thread, because they may block or raise.
     """
-    log = logs.Log(name)
-    write = log.error if level >= logging.ERROR else log.warning if level >= logging.WARNING else log.info
-    write("%s", text)
+    logs.Log(name).log(level, "%s", text)

@@ -63,7 +63,7 @@ def serve(incoming: int, sender: WorkerSender, reporter: Reporter) -> int:
         signal.signal(number, signal.SIG_IGN)
     logger = logging.getLogger("coord")
     logger.addHandler(sender)
-    logger.setLevel(logging.INFO)
+    logger.setLevel(logging.DEBUG)
     requests = receive(partial(os.read, incoming))
     first = next(requests, None)
     if first is None or first[0] == STOP:

@@ -85,6 +85,8 @@ _LOAD_SECONDS = 15.0
 class HostMember(MemberBackend):
     """A member that serves all processes on its host. This object exists only in the process that runs the member."""
 
+    _logs_outages = False  # each worker does
+
     def __init__(self, attach: str, config: MemberConfig, *, publish: bool = False) -> None:
         """Create the member without starting it.
 
@@ -307,7 +309,7 @@ class Host:
             if len(cluster.members()) > 1 and cluster.leader() == member.name:
                 cluster.transfer_leadership(timeout=timeout)
         except CoordError as error:
-            _log.info("%s: %s", member.name, error)
+            _log.debug("%s: %s", member.name, error)
 
     def stop(self, timeout: float) -> None:
         """Stop the member if this process runs it, and prevent restarts.
@@ -429,7 +431,9 @@ class Host:
         """Run the member in this process if the directory lock is free. Log any failure."""
         try:
             if self._attempt(_START_SECONDS, made):
-                _log.info("the member for data_dir %s is now running in this process (pid %d)", self._path, os.getpid())
+                _log.debug(
+                    "the member for data_dir %s is now running in this process (pid %d)", self._path, os.getpid()
+                )
         except Exception as error:
             # Whatever the error is, another process may succeed, and the group may live on other hosts.
             self._failed(error, "failed to start in this process")

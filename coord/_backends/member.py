@@ -44,6 +44,7 @@ from coord._consensus.wire.frame import Identity, fingerprint, sender_name
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.calls.member_view import MemberView
+from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
@@ -80,6 +81,7 @@ class MemberBackend:
     stop_seconds = shutdown.STOP_SECONDS
     _control: Control
     _startup: startups.Startup | None = None
+    _logs_outages = True
 
     def __init__(
         self, coordinator: Coordinator, config: MemberConfig, healthcheck: Callable[[], object] | None = None
@@ -157,6 +159,8 @@ class MemberBackend:
             self._unexpose = self._expose(loop)
             if self._healthcheck is not None:
                 watch_health(self.coordinator.session, loop, self._healthcheck)
+            if self._logs_outages:
+                loop.periodic_tasks.append(OutageMonitor(loop, self._caller.view))
             self._caller.started()
         except BaseException:
             self.stop()

@@ -560,7 +560,12 @@ class Loop:
             cause = "the application holds the GIL or the CPU is overloaded"
             if self._worked > lag / 2:
                 cause = f"the last iteration took {self._worked:.2f} s (for example to replay a long log), or {cause}"
-            _log.warning("%s: the background thread woke %.2f s late. Likely cause: %s.", self.name, lag, cause)
+            # A shorter delay costs no lock, and shows in the metrics.
+            options = self.engine.options
+            is_harmful = lag > options.lease or (lag > options.jeopardy and self.engine.requests.held)
+            log = _log.warning if is_harmful else _log.debug
+            message = "%s: the background thread woke %.2f s late, which can cost locks. Likely cause: %s."
+            log(message, self.name, lag, cause)
 
     def _run_periodic_tasks(self, now: float) -> None:
         self._periodic_due = now + _PERIODIC_SECONDS

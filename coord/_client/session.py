@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from coord._client.gate_notice import ttl_refusal
 from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
+from coord._client.outage import Outage
 from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
@@ -47,7 +48,7 @@ _MEANINGS = {
     VALID: "this process can hold locks",
     JEOPARDY: f"{_UNANSWERED}. This process will lose its locks in %.1f s unless a renewal succeeds",
     SUSPENDED: f"{_UNANSWERED}. This process's locks are not valid until a renewal succeeds",
-    EXPIRED: "this process has lost its locks",
+    EXPIRED: "this process has lost its locks and ephemeral keys",
     "closed": "this process closed the session",
     "superseded": "another process with the same name opened a session, so this process has lost its locks",
 }
@@ -91,8 +92,9 @@ class OwnSession:
         #: Renewals stop at this time, unless a heartbeat from the application extends it. Any thread may write it.
         self.beat_by = float("inf")
         self._reported_state = SUSPENDED
-        #: The last message was a warning. The recovery is then a warning too, so that the same log level shows both.
-        self._has_warned = False
+        self.outage = Outage()
+        #: Ephemeral keys have been written, so the end of a session affects the application even without a lock.
+        self.has_keys = False
         #: Called as fn(lease, state) when the state has changed.
         self.watchers: list[Callable[[Lease, str], None]] = []
 
@@ -141,16 +143,15 @@ class OwnSession:
             self.renew(sessions.ENDED)
 
     def _refused(self, reply: replies.Reply) -> None:
-        name, first = shown(self._context.identity.name), self.refusal is None
+        name = shown(self._context.identity.name)
         why = ttl_refusal(reply) or (
             f"The group has reached max_sessions={reply[fields.QUOTA_LIMIT]}. "
             "Stop other clients or raise the limit; this process "
             "retries automatically."
         )
         self.refusal = QuotaExceeded(f"{name!r} cannot open a session, which it needs for writes and locks. {why}")
-        if first and (self.logs_ttl_refusal or not ttl_refusal(reply)):
+        if (self.logs_ttl_refusal or not ttl_refusal(reply)) and self.outage.is_new(why):
             _log.warning("%s", self.refusal)
-            self._has_warned = True
 
     def applied(self) -> None:
         """Check whether the latest state update opened or ended the session."""
@@ -347,9 +348,9 @@ class OwnSession:
         if lease.confirmed_at == float("-inf"):
             return  # the lease has not started
         is_clean = lease.ended in ("closed", "stopped")
-        is_problem = state != VALID and not is_clean
-        log = _log.warning if is_problem or (state == VALID and self._has_warned) else _log.info
-        self._has_warned = is_problem
+        # Each hold logs its own loss, and `outage` logs the cause.
+        is_problem = lease.ended == "superseded" or (state == EXPIRED and self.has_keys and not is_clean)
+        log = _log.warning if is_problem else _log.debug
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
         if lease.late:
             meaning = meaning.replace(_UNANSWERED, _WAS_PAUSED)

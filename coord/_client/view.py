@@ -265,6 +265,10 @@ class GroupView(Protocol):
         """Change the membership. Raises the same errors as `Cluster.add`."""
         ...
 
+    def why_no_answer(self) -> str:
+        """Return the likely reason why the group does not respond. Never blocks."""
+        ...
+
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
         """Return the error for a call that timed out after `seconds`. Set `unsent` if the call definitely had no
         effect."""

@@ -9,6 +9,7 @@ the lock and does not campaign for another term. The user-facing calls are in `c
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections.abc import Callable
@@ -80,6 +81,7 @@ class Candidate:
 
     #: The verbs used to log the start and the end of a term.
     _start_verb, _end_verb = "elected leader of", "leads"
+    _log_level = logging.INFO
     #: The noun used for the holder when logging that its work did not stop.
     _noun = "leader"
 
@@ -383,7 +385,7 @@ class Candidate:
         replica, self._logged = self._attached_loop.engine, ""
         replica.own.watchers.append(self._watcher)
         arguments = self._attached_loop.name, self._start_verb, self.name, request.token
-        _log.info("%s: %s %r, token %d", *arguments, election=self.name, token=request.token)
+        _log.log(self._log_level, "%s: %s %r, token %d", *arguments, election=self.name, token=request.token)
         self._begin_work(term)
         if request.lease is not None:
             self._lease_changed(request.lease, request.lease.state(replica.now))
@@ -556,7 +558,7 @@ class Candidate:
         if self._watcher in watchers:
             watchers.remove(self._watcher)
         arguments = loop.name, self._end_verb, self.name, term.ending
-        _log.info("%s: no longer %s %r: %s", *arguments, election=self.name, reason=term.ending)
+        _log.log(self._log_level, "%s: no longer %s %r: %s", *arguments, election=self.name, reason=term.ending)
         with self.condition:
             if self.term is not term:
                 return

@@ -160,7 +160,7 @@ class Bootstrap:
         ):
             return
         if not core.log.last_index and not core.membership.members and initial_members.has(core.name, core.incarnation):
-            _log.info("%s: bootstrapping the group with the members %s", core.name, ", ".join(initial_members.members))
+            _log.debug("%s: bootstrapping the group with the members %s", core.name, ", ".join(initial_members.members))
             sender_check.join(core, replica.now, initial_members)
             election.schedule_first_election(core)
 

@@ -262,7 +262,7 @@ class Joining:
         Bootstrapping with other new members would create a second group (pitfall 50)."""
         core = self._replica.core
         if core.log.last_index == 0 and core.name in core.membership.members:
-            _log.info("%s: the group already exists. Waiting to be added as a member.", core.name)
+            _log.debug("%s: the group already exists. Waiting to be added as a member.", core.name)
             sender_check.join(core, self._replica.now, membership_of(others(self._configured, core.name)))
 
     def _join(self, sender: Identity) -> None:
@@ -271,7 +271,7 @@ class Joining:
         core = replica.core
         if core.log.last_index > 0 or core.role == LEADER:
             return
-        _log.info("%s: added to the group by %s", replica.identity.name, sender.name)
+        _log.debug("%s: added to the group by %s", replica.identity.name, sender.name)
         sender_check.join(core, replica.now, membership_of(others(self._configured, core.name)))
         self.keep_group(sender.group_number, sender.fingerprint)
 

@@ -58,7 +58,8 @@ class LeaderHistory:
             before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
             why = f": {reason}" if reason else ""
             fields = {"term": batch.term, "leader": leader, "reason": reason}
-            _log.info("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
+            log = _log.info if before and last is not None and last.at is not None else _log.debug  # not at a start
+            log("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
 
     def ago(self) -> list[tuple[float | None, int, str, str]]:
         """Return (age, term, leader, reason) for each recorded leader. The age is the number of seconds since the

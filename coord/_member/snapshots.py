@@ -297,7 +297,7 @@ class Snapshots:
                 sink, held = self._storage.resume_snapshot(meta)
                 self._pulling = (meta, sink)
                 resumed = "" if not held else f" ({held} bytes were already received in an earlier attempt)"
-                _log.info("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, resumed)
+                _log.debug("%s: pulling snapshot %d, %d bytes%s", self._name, meta.index, meta.size, resumed)
             assert self._pulling is not None and self._pulling[0] == meta
             sink = self._pulling[1]
             if command.data:

@@ -15,6 +15,8 @@ from typing import Any
 from coord._platform import forks
 from coord._platform.instances import instances
 
+_PRELOADING = "gunicorn's master has no workers yet"
+
 _recycling = forks.ForkGuard()
 
 
@@ -30,8 +32,12 @@ def master_reason() -> str:
         if getattr(arbiter, "pid", os.getpid()) == os.getpid():
             # The reasons differ so that a fallback during a slow preload ends when the workers start.
             has_workers = getattr(arbiter, "WORKERS", True)
-            return "it is gunicorn's master" if has_workers else "gunicorn's master has no workers yet"
+            return "it is gunicorn's master" if has_workers else _PRELOADING
     return ""
+
+
+def is_preloading() -> bool:
+    return master_reason() == _PRELOADING
 
 
 def _worker(*attributes: str) -> Any:

@@ -52,6 +52,12 @@ class Log:
     def __init__(self, name: str) -> None:
         self._logger = blocking_logger(name)
 
+    def log(self, level: int, message: str, *args: object, **fields: object) -> None:
+        self._emit(level, message, args, fields)
+
+    def debug(self, message: str, *args: object, **fields: object) -> None:
+        self._emit(logging.DEBUG, message, args, fields)
+
     def info(self, message: str, *args: object, **fields: object) -> None:
         self._emit(logging.INFO, message, args, fields)
 
@@ -105,6 +111,7 @@ def blocking_logger(name: str) -> logging.Logger:
     """Return a regular logger that escapes control characters, for threads that can afford to block in a handler."""
     logger = logging.getLogger(name)
     logger.addFilter(_escape)
+    logger.addFilter(_avoid_closed_streams)
     _loggers.add(logger)
     return logger
 
@@ -244,6 +251,27 @@ def _escape(record: logging.LogRecord) -> bool:
         if (escaped := printable_lines(trace)) != trace:
             record.exc_text = escaped
     return True
+
+
+def _avoid_closed_streams(record: logging.LogRecord) -> bool:
+    """Pass a record only to the handlers that can still write. A test runner closes its streams before coord stops."""
+    handlers: list[logging.Handler] = []
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None:
+        handlers += logger.handlers
+        logger = logger.parent if logger.propagate else None
+    if not handlers:
+        return not _is_closed(logging.lastResort)
+    if not any(map(_is_closed, handlers)):
+        return True
+    for handler in handlers:
+        if record.levelno >= handler.level and not _is_closed(handler):
+            handler.handle(record)
+    return False
+
+
+def _is_closed(handler: object) -> bool:
+    return getattr(getattr(handler, "stream", None), "closed", False) is True
 
 
 def _repeat_key(record: logging.LogRecord) -> int:

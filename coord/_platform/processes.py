@@ -197,7 +197,7 @@ class ExitWatcher:
             self._died(process)
             return
         except (OSError, ValueError, OverflowError) as error:
-            _log.info(
+            _log.debug(
                 "Cannot watch process %d, so its sessions will expire normally if it dies: %s", process.pid, error
             )
             return

@@ -151,7 +151,7 @@ def _log_to_console() -> None:
     roles = logging.StreamHandler(sys.stdout)
     roles.addFilter(lambda record: record.levelno < logging.WARNING)
     logging.getLogger("coord.raft").addHandler(roles)
-    logging.getLogger("coord.raft").setLevel(logging.INFO)
+    logging.getLogger("coord.raft").setLevel(logging.DEBUG)
     problems = logging.StreamHandler(sys.stderr)
     problems.setLevel(logging.WARNING)
     problems.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))

@@ -17,6 +17,7 @@ from contextlib import suppress
 from inspect import isawaitable
 
 from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
 from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
@@ -152,16 +153,19 @@ class _Worker:
         caller = caller_of(here)
         if caller.starter is None and caller.loop is None:
             here.start()
+        outage = Outage()
         while caller.start_pending:
             try:
                 caller.await_start(-1)
             except Unavailable as error:
                 if isinstance(error, AuthenticationError) or self._has_signal:
                     raise
-                _log.warning("%s cannot reach its group, and keeps retrying: %s", here.name, error)
+                outage.report(here.name, str(error))
                 time.sleep(_RETRY_SECONDS)
         if not self._has_signal:
-            _log.info("%s runs the background work of %s.", here.name, self._name)
+            outage.end(here.name)
+            if not caller.serving.explicit:  # a handle from `from_env` has just logged its deployment
+                _log.info("%s runs the background work of %s.", here.name, self._name)
             here.wait()
 
 

@@ -238,7 +238,10 @@ class EtcdView(RefusingView):
         return False
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
-        return timeout_error(unsent, seconds, self.gateway.report(), None)
+        return timeout_error(unsent, seconds, self.why_no_answer(), None)
+
+    def why_no_answer(self) -> str:
+        return self.gateway.report()
 
 
 class EtcdReader:

@@ -25,6 +25,7 @@ from coord._client.age import Age
 from coord._client.base import EngineBase
 from coord._client.counters import Counters
 from coord._client.lock_requests import LockRequests
+from coord._client.outage import Outage
 from coord._client.proposals import Numbering, Outbox, Proposal
 from coord._client.reads import Read
 from coord._client.session import OwnSession
@@ -99,6 +100,7 @@ class PostgresEngine(EngineBase):
         self.machine = self.state.machine
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.own = OwnSession(self, rng, alone=False)
+        self.own.outage = Outage("PostgreSQL")
         self.requests = LockRequests(self)
         self.outbox = Outbox(lambda: 0, math.inf, options.max_batch_bytes)
         self._silence = SilenceTimer()
@@ -110,7 +112,7 @@ class PostgresEngine(EngineBase):
         self._hash_reports: list[bytes] = []
         self._to_notify: set[int] = set()
         # The connection.
-        self._is_dialing = self._is_busy = self._was_synced = self._has_warned = False
+        self._is_dialing = self._is_busy = self._was_synced = False
         self._pending: _Pending | None = None
         self._listening = self._progress = self._compared = 0
         self._retry_at = self._progress_at = self._answered_at = self._active_at = self._housekeeping_due = now
@@ -332,9 +334,8 @@ class PostgresEngine(EngineBase):
         self._warn()
 
     def _warn(self) -> None:
-        if not self._has_warned and self.failure is None:
-            self._has_warned = True
-            _log.warning("%s: cannot use PostgreSQL: %s. Retrying.", shown(self.identity.name), self.problem)
+        if self.failure is None:
+            self.own.outage.report(shown(self.identity.name), self.problem)
 
     def _unsynced(self) -> None:
         self._abandon_request()
@@ -389,9 +390,8 @@ class PostgresEngine(EngineBase):
         self._check_hashes()
 
     def _synced(self) -> None:
-        if self._has_warned:
-            _log.warning("%s: PostgreSQL is available", shown(self.identity.name))
-        self._was_synced, self._has_warned = True, False
+        self.own.outage.end(shown(self.identity.name))
+        self._was_synced = True
         self._resend()
 
     def _resend(self) -> None:

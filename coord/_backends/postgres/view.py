@@ -104,4 +104,7 @@ class PostgresView(RefusingView, LocalView):
         return max(0.0, deadline - self._loop.clock())
 
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
-        return timeout_error(unsent, seconds, self.copy.problem or "PostgreSQL has not responded", None)
+        return timeout_error(unsent, seconds, self.why_no_answer(), None)
+
+    def why_no_answer(self) -> str:
+        return self.copy.problem or "PostgreSQL has not responded"

@@ -234,7 +234,7 @@ class MemberConnection:
 
     def _detach(self, why: str, *, first: str | None = None) -> None:
         """Detach from the current member and search for another, starting at the address `first`."""
-        _log.info("%s: detached from the member at %s: %s", self.identity.name, self.selector.attached_address, why)
+        _log.debug("%s: detached from the member at %s: %s", self.identity.name, self.selector.attached_address, why)
         self.send(Bye())
         self.selector.lost(why, self._owner.now, first=first)
         self._ping_at, self._pings, self._missed_pings = float("inf"), {}, 0
@@ -351,7 +351,7 @@ class MemberConnection:
         self.denied.discard(address)
         self.member_name, self.settings = sender.name, message.settings
         self.learn(message.leader, message.members)
-        _log.info("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
+        _log.debug("%s: attached to member %s at %s", self.identity.name, self.member_name, address)
         if self.logs_move and (to := self.moved_to):
             _log.warning("%s: %s", self.identity.name, closed_warning(to))
         self._ping_at, self._renewals_sent, self._member_age, self._spares_ping = now, 0, 0, False

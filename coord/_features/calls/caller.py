@@ -296,7 +296,11 @@ class Caller:
         Call this when the coordinator's session owns state that must persist.
         """
         self._owns_state = True
-        self.when_started(lambda loop: setattr(loop, "keep_alive", self))
+        self.when_started(self._own_keys)
+
+    def _own_keys(self, loop: Loop) -> None:
+        loop.keep_alive = self
+        loop.engine.own.has_keys = True
 
     def started(self) -> None:
         """Call the functions that were waiting for startup. Called once the loop is running."""

@@ -7,13 +7,13 @@ A run lasts from a start to a stop, in one process. A restart and a fork both pr
 from __future__ import annotations
 
 import os
-import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
+from coord._client.outage import Outage
 from coord._features.calls.caller import Caller
 from coord._platform import forks, startups, uwsgi
 from coord._platform.clock import clock
@@ -92,7 +92,7 @@ class Lifecycle:
         #: The start on first use that is in progress, if any. A dict, so that `setdefault` picks one atomically.
         self._deferred: dict[None, _DeferredStart] = {}
         #: The mistakes that `_report` has logged since the last successful start.
-        self._reported: set[str] = set()
+        self._outage = Outage()
         #: One item for each call of `stop` in progress.
         self._stops: list[None] = []
         self._stop_ended = Bell()
@@ -138,7 +138,7 @@ class Lifecycle:
         """Make each forked child behave as if this process had started the coordinator."""
         self.reopen()
         self._inherited = True
-        _log.info("%s starts in uWSGI's workers, because its threads are not safe in the master.", self._caller.name)
+        _log.debug("%s starts in uWSGI's workers, because its threads are not safe in the master.", self._caller.name)
 
     def _leave_uwsgi_master(self) -> None:
         """Disconnect before the master forks a worker. At a reload, the master closes all file descriptors while its
@@ -213,12 +213,11 @@ class Lifecycle:
     def _report(self, error: Exception, next_step: str) -> None:
         """Log the failure of a start that no call is waiting for."""
         name = self._caller.name
+        if not self._outage.is_new(repr(error)):
+            return
         if not _needs_repair(error):
             _log.warning("%s: cannot start, %s: %s", name, next_step, error)
-            return
-        cause = re.sub(r"[\d.]+", "", repr(error))  # durations and PIDs differ between attempts
-        if cause not in self._reported:
-            self._reported.add(cause)
+        else:
             # coord's own errors include the remedy. For any other error, the traceback is the only clue.
             log = _log.error if isinstance(error, CoordError) else _log.exception
             log("%s: cannot start, and runs no background work until this is fixed: %s", name, error)
@@ -269,7 +268,7 @@ class Lifecycle:
                 startup.aborted.set()  # the stop came too early to find this start
             startups.check()
             self._runs.begin_run(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
-            self._reported.clear()
+            self._outage.end(caller.name)
         except BaseException:
             if os.getpid() != pid:
                 raise  # a greenlet continues in a forked child, whose state belongs to another run
@@ -343,7 +342,7 @@ class Lifecycle:
                 self._start_if_pending()
             except Exception as error:
                 if not self._stopped:
-                    self._report(error, f"retrying in {pause:g} s")
+                    self._report(error, "and keeps retrying")
                     self._stop_ended.wait_for(lambda: self._stopped, pause)
                     pause = min(2 * pause, _RETRY_MAX)
         self._attaching = False

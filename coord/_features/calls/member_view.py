@@ -86,13 +86,15 @@ class MemberView(LocalView):
         leader = replica.core.leader
         if unsent and replica.refusals.reason and leader is None:
             return IdentityError(f"{name!r} is {replica.refusals.reason}")
-        if leader is None:
-            why = f"member {name!r} has no known leader; {replica.status.why_no_leader()}"
-        elif leader == name:
-            why = f"{name!r} is the leader, but no majority of its group has responded"
-        else:
-            why = f"leader {leader!r} has not answered"
-        return timeout_error(unsent, seconds, why, leader)
+        return timeout_error(unsent, seconds, self.why_no_answer(), leader)
+
+    def why_no_answer(self) -> str:
+        name = self._caller.name
+        if (leader := self.copy.core.leader) is None:
+            return f"member {name!r} has no known leader; {self.copy.status.why_no_leader()}"
+        if leader == name:
+            return f"{name!r} is the leader, but no majority of its group has responded"
+        return f"leader {leader!r} has not answered"
 
 
 def _membership_timeout_error(request: MembershipRequest, leader: str | None) -> CoordError:

@@ -443,6 +443,7 @@ class RemoteView:
     def no_answer(self, unsent: bool, seconds: float) -> CoordError:
         connection, name, group = self.remote.connection, self._caller.name, self._caller.group
         leader = connection.leader or None
+        why = self.why_no_answer()
         if connection.selector.attached_address is None:
             if unsent and connection.denied and self.is_rejected:
                 return AuthenticationError(
@@ -453,21 +454,20 @@ class RemoteView:
                     f"client {name!r} expects group {group!r}, but every member that responds belongs to another group "
                     f"or to a new group with that name: {connection.selector.report()}. Check group= and the addresses."
                 )
-            why = f"no member of group {group!r} can be reached: {connection.selector.report()}"
             if unsent and connection.interrupted:
                 return HandshakeFailed(*timeout_error(unsent, seconds, why, leader).args, leader=leader)
-        elif leader is None:
-            why = (
-                f"member {connection.member_name!r} has no known leader; "
-                "an election is in progress or there is no quorum"
-            )
-        else:
-            why = f"member {connection.member_name!r} has not answered"
-            if self.remote.shed_reason:
-                why += (
-                    f", and refused an earlier request ({LIMITS.get(self.remote.shed_reason, self.remote.shed_reason)})"
-                )
         return timeout_error(unsent, seconds, why, leader)
+
+    def why_no_answer(self) -> str:
+        connection = self.remote.connection
+        member = f"member {connection.member_name!r}"
+        if connection.selector.attached_address is None:
+            return f"no member of group {self._caller.group!r} can be reached: {connection.selector.report()}"
+        if not connection.leader:
+            return f"{member} has no known leader; an election is in progress or there is no quorum"
+        if reason := self.remote.shed_reason:
+            return f"{member} has not answered, and refused an earlier request ({LIMITS.get(reason, reason)})"
+        return f"{member} has not answered"
 
     def transfer(self, to: str | None, timeout: float | None) -> None:
         answer = self.query_leader("transfer", to or "", timeout=timeout)

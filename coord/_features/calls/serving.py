@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
 
-from coord._platform import forks, frameworks, uwsgi, variables
+from coord._platform import forks, frameworks, gunicorn, uwsgi, variables
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
 
@@ -230,9 +230,11 @@ class Serving:
         if exemption == self._exemption:
             return
         self._exemption, self._unserved_since = exemption, math.inf
+        if exemption is None:
+            self._retract()
         self._set_unserved(loop, [])
         if exemption is not None:
-            _log.info("%s runs no background work, because %s.", loop.name, exemption.reason)
+            _log.debug("%s runs no background work, because %s.", loop.name, exemption.reason)
         for work in list(self._work):
             work.serving_changed()
 
@@ -259,7 +261,7 @@ class Serving:
         try:
             unserved = sorted({part for each in work for part in each.unserved()})
         except CoordError as error:
-            _log.info("%s cannot check whether its background work has a server: %s", loop.name, error)
+            _log.debug("%s cannot check whether its background work has a server: %s", loop.name, error)
         finally:
             loop.post(partial(self._checked, loop, unserved))
 
@@ -268,10 +270,12 @@ class Serving:
         now, exemption = loop.clock(), self._exemption
         # The jitter keeps two processes from handing the work back to each other at the same moment.
         self._check_at = now + _CHECK_SECONDS * random.SystemRandom().uniform(0.5, 1.0)
+        if unserved == []:
+            self._retract()
         if exemption is None and unserved == []:
             self._waived = None
             self._apply(loop)
-        if exemption is None or not unserved:
+        if exemption is None or not unserved or self._is_starting(loop):
             self._unserved_since = math.inf
             self._set_unserved(loop, [])
             return
@@ -297,6 +301,16 @@ class Serving:
                     *arguments,
                 )
             self._set_unserved(loop, unserved)
+
+    def _retract(self) -> None:
+        if self.unserved and self._work:
+            _log.warning("A process now serves %s.", ", ".join(self.unserved))
+
+    def _is_starting(self, loop: Loop) -> bool:
+        """Return whether the application's startup is still in progress, as in the wait for a migration's lock."""
+        requests = loop.engine.requests
+        is_waiting = len(requests) > requests.held or frameworks.has_loaded() is False or gunicorn.is_preloading()
+        return self.awaits_request and is_waiting and not self.unserved
 
     def _set_unserved(self, loop: Loop, unserved: list[str]) -> None:
         if unserved != self.unserved:

@@ -179,7 +179,7 @@ class ElasticDiscovery(Discovery):
     def _become_spare(self, leader: Identity, address: str, members: str) -> None:
         replica = self._replica
         if not self.spare:
-            _log.info("%s: the group has no room for another member, so this host is a spare", replica.core.name)
+            _log.debug("%s: the group has no room for another member, so this host is a spare", replica.core.name)
         self._on_group_found(leader, address)
         self._leader, self._members = address, [address, *filter(is_address, members.split())]
         self.spare, self._refused_at = True, replica.now

@@ -95,13 +95,16 @@ def test_the_lag_warning_names_the_likely_cause(lowered_by, monkeypatch, works, 
     here, clock = threading.current_thread(), loops.clock
     monkeypatch.setattr(loops, "clock", lambda: now[0] if threading.current_thread() is here else clock())
     loop.name, loop.engine, loop._work = "stand", SimpleNamespace(counters=Counters()), work
+    loop.engine.options = SimpleNamespace(lease=0.9)
     loop._record_lag = partial(Loop._record_lag, loop)
     monkeypatch.setattr(loops, "_log", SimpleNamespace(warning=lambda text, *values: said.append(text % values)))
     Loop._iterate(loop)
     now[0] += sleeps
     Loop._iterate(loop)
     (line,) = [line for line in said if line.startswith("stand: ")]
-    assert line.startswith(f"stand: the background thread woke 1.00 s late. Likely cause: {cause}")
+    assert line.startswith(
+        f"stand: the background thread woke 1.00 s late, which can cost locks. Likely cause: {cause}"
+    )
 
 
 def test_requests_in_flight_are_counted():

@@ -94,7 +94,7 @@ def test_a_faulty_log_handler_does_not_stop_the_helper(directory: Path, action: 
                 reached.set()
                 {action}
         logging.getLogger("coord.raft").addHandler(Faulty())
-        logging.getLogger("coord.raft").setLevel(logging.INFO)
+        logging.getLogger("coord.raft").setLevel(logging.DEBUG)
         with start(mode="process") as here:
             pid = member_pid()
             reached.wait()

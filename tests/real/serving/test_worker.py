@@ -82,7 +82,7 @@ async def job():
 def test_a_thread_cannot_keep_the_process_beyond_the_grace_period(directory):
     source = "threading.Thread(target=time.sleep, args=[999]).start()"
     with worker(directory, source, "shop:here", "--grace", "0") as server:
-        await_log(server, "runs the background work")
+        await_log(server, "this process is")
         assert server.stop() == 0
         assert "still busy after the grace period" in server.log()
 
@@ -121,10 +121,10 @@ def test_the_worker_waits_for_its_group(directory, group_starts):
     address = f"ipc://{directory}/member"
     with worker(directory, "here._caller.starter._timeout = 0.5", "shop:here", COORD_ENDPOINTS=address) as server:
         await_log(server, "shop:here has no schedule")
-        await_log(server, "keeps retrying")
+        await_log(server, "cannot use its group")
         if group_starts:
             with coord.Node(bind=address, registry=None):
-                await_log(server, "runs the background work of shop:here")
+                await_log(server, "its group is available again")
         assert server.stop() == 0
 
 

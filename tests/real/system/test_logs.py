@@ -92,7 +92,7 @@ def test_leader_session_and_lock_changes_are_logged_with_reasons(
     handler: Slow, caplog: pytest.LogCaptureFixture
 ) -> None:
     handler.gate.set()
-    caplog.set_level(logging.INFO, "coord")
+    caplog.set_level(logging.DEBUG, "coord")
     with coord.Node("a", registry=None) as node:
         hold = node.lock("nightly").acquire()
         token = hold.token if hold is not None else 0

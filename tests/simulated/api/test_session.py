@@ -131,6 +131,7 @@ def test_a_change_of_leader_costs_no_jeopardy(group: Group) -> None:
 
 
 def test_a_paused_member_is_in_jeopardy_until_its_next_renewal(group: Group, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG", "coord.session")
     settled(group)
     victim = followers(group)[0]
     seen = states_of(victim)
@@ -143,9 +144,10 @@ def test_a_paused_member_is_in_jeopardy_until_its_next_renewal(group: Group, cap
     assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
 
 
+@pytest.mark.parametrize("has_key", [False, True])
 @pytest.mark.parametrize("seconds", [4.0, 30.0])
-def test_the_recovery_is_logged_at_the_level_of_the_problem(
-    group: Group, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, seconds: float
+def test_a_pause_is_logged_only_if_it_costs_something(
+    group: Group, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, seconds: float, has_key: bool
 ) -> None:
     logs.flush(60)
     caplog.clear()
@@ -154,13 +156,14 @@ def test_the_recovery_is_logged_at_the_level_of_the_problem(
     settled(group)
     victim = followers(group)[0]
     seen = states_of(victim)
+    victim.config.put("key", 1, ephemeral=has_key)
     group.pause(victim)
     group.run(seconds)
     group.resume(victim)
     group.wait_until(lambda: victim.session.state == VALID and len(seen) >= 2, 60)
     logs.flush(60)
-    valid = [one for one in caplog.records if f"{victim.name}: its session is VALID" in one.getMessage()]
-    assert [one.levelname for one in valid] == ["INFO", "WARNING"]
+    levels = [one.levelname for one in caplog.records if f"{victim.name}: its session is" in one.getMessage()]
+    assert levels == ["WARNING"] * (has_key and seconds > 10)
 
 
 def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:

@@ -98,7 +98,7 @@ def test_a_handle_without_a_function_only_reads(group: Group) -> None:
 
 
 def test_a_function_is_called_again_with_backoff(group: Group, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level("INFO", "coord")
+    caplog.set_level("DEBUG", "coord")
     calls: list[tuple[float, int]] = []
 
     @group["a"].shards("mail", count=1).on_assigned

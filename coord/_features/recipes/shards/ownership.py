@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -77,6 +78,8 @@ class _CandidateHandle:
 
 class WorkerCandidate(Candidate):
     """A candidate that a worker controls from the loop's thread. It is not listed in `ELECTIONS`."""
+
+    _log_level = logging.DEBUG  # a worker may have hundreds
 
     def __init__(
         self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None

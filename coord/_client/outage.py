@@ -1,0 +1,53 @@
+"""Logs an outage: its start, each new cause, and its end."""
+
+from __future__ import annotations
+
+import re
+
+from coord._platform.logs import Log
+
+_log = Log("coord.net")
+
+#: The most causes that one outage logs. They may contain changing names.
+_CAUSES_MAX = 20
+
+
+def kind_of(cause: str) -> str:
+    """Return `cause` without its durations and PIDs, which differ between attempts."""
+    return re.sub(r"[\d.]+", "", cause)
+
+
+class Outage:
+    """The causes that have been logged since the group was last available."""
+
+    def __init__(self, subject: str = "its group") -> None:
+        self._subject = subject
+        self._causes: set[str] = set()
+
+    @property
+    def has_started(self) -> bool:
+        return bool(self._causes)
+
+    def is_new(self, cause: str) -> bool:
+        """Record `cause`, and return whether the caller should log it."""
+        cause = kind_of(cause)
+        if cause in self._causes or len(self._causes) >= _CAUSES_MAX:
+            return False
+        self._causes.add(cause)
+        return True
+
+    def report(self, name: str, cause: str) -> None:
+        is_first = not self._causes
+        if not self.is_new(cause):
+            return
+        cause = cause.removesuffix(".")
+        if is_first:
+            _log.warning("%s: cannot use %s: %s. Locks, writes and jobs wait. Retrying.", name, self._subject, cause)
+        else:
+            _log.warning("%s: still cannot use %s: %s.", name, self._subject, cause)
+
+    def end(self, name: str) -> None:
+        """Log the recovery if a cause was logged. It is a warning, so that one log level shows both."""
+        if self._causes:
+            self._causes.clear()
+            _log.warning("%s: %s is available again.", name, self._subject)

@@ -1,0 +1,47 @@
+"""Decides when a running coordinator has an outage that its user should know about."""
+
+from __future__ import annotations
+
+import math
+import weakref
+
+from coord._client.loop import Loop
+from coord._client.outage import kind_of
+from coord._client.view import GroupView
+
+#: Seconds for which the group may be unavailable without a warning. An election or a takeover is shorter.
+OUTAGE_SECONDS = 4.0
+#: The same before the first session, while the other members may still be starting.
+_STARTUP_SECONDS = 30.0
+
+
+class OutageMonitor:
+    """A periodic task of the loop."""
+
+    def __init__(self, loop: Loop, view: GroupView) -> None:
+        self._loop = loop
+        self._view = weakref.ref(view)  # the loop must not keep a dropped coordinator alive
+        self._tolerated = _STARTUP_SECONDS
+        self._cause = ""
+        #: Counted from the first check that fails, so that a pause of this process does not look like an outage.
+        self._since = math.inf
+
+    def __call__(self) -> None:
+        loop = self._loop
+        own = loop.engine.own
+        now = loop.clock()
+        if (view := self._view()) is None or own.leaving or own.refusal is not None:
+            return
+        if own.is_valid and view.is_ready():
+            self._tolerated = OUTAGE_SECONDS
+            self._since = math.inf
+            own.outage.end(loop.name)
+            return
+        self._since = min(self._since, now)
+        missed_beat = "the application has missed session.beat(), or its health check fails"
+        cause = missed_beat if now >= own.beat_by else view.why_no_answer()
+        # A recovery passes through other causes, which are not worth a line.
+        is_stable = kind_of(cause) == kind_of(self._cause)
+        self._cause = cause
+        if (is_stable or not own.outage.has_started) and now - self._since >= self._tolerated:
+            own.outage.report(loop.name, cause)

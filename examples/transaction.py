@@ -24,7 +24,7 @@ class Doomed(sqlite3.Connection):
 
 
 def pay(here, connection, order):
-    with here.lock(f"orders/{order}", fenced=True) as hold, here.transaction() as tx:
+    with here.lock(f"orders/{order}", metric_label="orders/*", fenced=True) as hold, here.transaction() as tx:
         tx.enlist(connection, name="orders")
         connection.execute("UPDATE orders SET state = 'paid' WHERE id = ?", (order,))
         tx.put("orders/last-paid", order)

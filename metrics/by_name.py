@@ -185,8 +185,9 @@ class PerNameTotals:
         for kind in {kind for kind, label in used if (kind, label) not in table and (kind, names.OTHER) not in before}:
             _log.warning(
                 'More than %d %s names are in use, so the metrics show any further names as name="other". To group '
-                'names, set Options(metric_patterns=["customer/*"]).',
-                *(names.CAPS[kind], kind),
+                'names, set Options(metric_patterns=["customer/*"]), or pass metric_label="customer/*" to a lock.',
+                names.CAPS[kind],
+                kind,
             )
 
     def _subject(self, lock: str) -> Subject:

@@ -44,6 +44,7 @@ class LockRequest:
         "is_delegated",
         "lease",
         "lost",
+        "metric_label",
         "name",
         "notify",
         "outcome",
@@ -75,6 +76,7 @@ class LockRequest:
         reclaim: bool = False,
         value: bytes = b"",
         cached: bool = False,
+        metric_label: str | None = None,
         notify: Callable[[LockRequest], None],
         lost: Callable[[LockRequest, str], None],
     ) -> None:
@@ -85,6 +87,8 @@ class LockRequest:
             release. It receives the reason, such as a value of `Lease.ended` or "gone".
         """
         self.name = name
+        #: The name under which the metrics count this request.
+        self.metric_label = metric_label or name
         self.shared = shared
         self.permits = permits
         self.priority = priority
@@ -152,6 +156,7 @@ class LockRequest:
         """Return another request for the same hold, without any reference to this request's caller."""
         grant = LockRequest(self.name, shared=self.shared, wait=False, delay=self.delay, notify=ignore, lost=ignore)
         grant.session, grant.id, grant.token, grant.lease = self.session, self.id, self.token, self.lease
+        grant.metric_label = self.metric_label
         return grant
 
     @property

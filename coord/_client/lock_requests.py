@@ -87,9 +87,9 @@ class LockRequests:
         return bool(self._promised)
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
-        """Return two lists: the held locks, and the names of the locks that callers are waiting for.
+        """Return two lists: the held locks, and the metric labels of the locks that callers are waiting for.
 
-        Each held lock is a tuple of its name, the time when it was granted, and whether its lease is valid.
+        Each held lock is a tuple of its label, the time when it was granted, and whether its lease is valid.
 
         Any thread may call this method.
         """
@@ -97,9 +97,9 @@ class LockRequests:
         for request in self._all():
             if request.is_in_use:
                 lease = request.lease
-                holds.append((request.name, request.granted_at, lease is not None and lease.is_valid(now)))
+                holds.append((request.metric_label, request.granted_at, lease is not None and lease.is_valid(now)))
             elif request.wait and not request.notified and request.state not in (LEAVING, OVER):
-                waiting.append(request.name)
+                waiting.append(request.metric_label)
         return holds, waiting
 
     def _all(self) -> list[LockRequest]:
@@ -112,7 +112,7 @@ class LockRequests:
         """Grant a `cached` request without the group if possible. See `LockCache.lend`."""
         if granted := self.cache.lend(request, now):
             self._context.counters.lock_cache["hit"] += 1
-            self._context.counters.lock_granted(request.name, 0.0)
+            self._context.counters.lock_granted(request.metric_label, 0.0)
         return granted
 
     def release_locally(self, request: LockRequest, now: float) -> bool:
@@ -150,7 +150,7 @@ class LockRequests:
         """Count the end of a hold. Idempotent."""
         if not request.ended:
             request.ended = True
-            self._context.counters.hold_ended(request.name, now - request.granted_at)
+            self._context.counters.hold_ended(request.metric_label, now - request.granted_at)
 
     # ----------------------------------------------------------------------------------------------------------------
     # Caller operations. They run on the loop thread, through `Loop.post`.
@@ -522,7 +522,7 @@ class LockRequests:
             request.granted_at = now
             request.notified = True
             if outcome == GRANTED:
-                self._context.counters.lock_granted(request.name, request.granted_at - request.requested_at)
+                self._context.counters.lock_granted(request.metric_label, request.granted_at - request.requested_at)
             request.notify(request)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -570,7 +570,7 @@ class LockRequests:
 
     def _lose(self, request: LockRequest, reason: str) -> None:
         self.record_hold_end(request, self._context.now)
-        self._context.counters.lock_lost(request.name, reason)
+        self._context.counters.lock_lost(request.metric_label, reason)
         if reason == REVOKED:
             self._leave(request)
         elif reason == LAPSED:

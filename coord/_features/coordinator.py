@@ -319,6 +319,7 @@ class Coordinator:
         timeout: float | timedelta | None = -1,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> Lock:
         """Return a handle on the lock `name`. No request is sent until `acquire` is called.
 
@@ -339,8 +340,10 @@ class Coordinator:
         cached: keep an uncontended lock for up to a second after its release, so that this process can acquire it
             again without the network, and with the same token. Another request recalls it. If this host is lost
             meanwhile, other callers wait as if the lock had been held. Cannot be combined with `permits` or `ttl`.
+        metric_label: the value of the `name` label in this lock's metrics, such as "customer/*". Defaults to the lock's
+            name. Set it if the name contains an id or private data.
 
-        Raises ConfigurationError for an invalid name or number.
+        Raises ConfigurationError for an invalid name, label or number.
         """
         return Lock(
             self._caller,
@@ -354,6 +357,7 @@ class Coordinator:
             timeout=timeout,
             ttl=ttl,
             cached=cached,
+            metric_label=metric_label,
         )
 
     @overload
@@ -371,6 +375,7 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> Decorator[NoReturn]: ...
 
     @overload
@@ -388,6 +393,7 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> Decorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -405,10 +411,13 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> Decorator[None]:
         """Decorate a function so that each call holds the lock. A parameter named `hold` receives the `Hold`.
 
         name: a literal name, or a function of the call's arguments: `lambda customer: f"customer/{customer}"`.
+            With a function, also set `metric_label`. A computed name that exceeds 255 bytes in UTF-8 or is invalid
+            Unicode is replaced by its start and a digest.
         on_busy: what to do if the lock is taken. "wait" waits up to `timeout` seconds (-1 waits forever) and then
             raises LockTimeout. "skip" returns None without calling the function. "raise" raises LockTimeout. "skip"
             and "raise" wait only if `timeout` is set.
@@ -429,6 +438,7 @@ class Coordinator:
             reclaim=reclaim,
             ttl=ttl,
             cached=cached,
+            metric_label=metric_label,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')

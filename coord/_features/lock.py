@@ -6,6 +6,7 @@ Callers wait here with a single absolute deadline. `coord._client.lock_requests`
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import threading
@@ -23,7 +24,10 @@ from coord._client.view import HoldName, LockFacts
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.security.permissions import ELECTION as ELECTION
+from coord._consensus.security.permissions import UPDATE
+from coord._consensus.wire.job_summary import LOCK as JOB_PREFIX
 from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.shard_summary import is_shard_lock
 from coord._durations import in_seconds
 from coord._features import blocks, guesses
 from coord._features.callables import Decorated, Name
@@ -136,6 +140,7 @@ class Lock:
         timeout: float | timedelta | None = -1,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> None:
         """Create a lock handle. See `Coordinator.lock` for the arguments."""
         name = check_name(name, "lock", commands.LOCK_NAME_BYTES_MAX)
@@ -164,6 +169,7 @@ class Lock:
         self._lock_delay = lock_delay
         self._ttl = ttl
         self._cached = bool(cached)
+        self._metric_label = None if metric_label is None else _check_label(metric_label)
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
@@ -319,6 +325,7 @@ class Lock:
             ttl=self._ttl,
             reclaim=self._reclaim,
             cached=self._cached,
+            metric_label=self._metric_label,
         )
 
     def _current_hold(self) -> Hold | None:
@@ -560,7 +567,7 @@ def locked(
         decorated = Decorated(fn, "locked", ("hold",), name)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            lock = Lock(caller, decorated.prepare(arguments, keywords), **options)
+            lock = Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options)
             try:
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
                 if hold is None:
@@ -576,6 +583,22 @@ def locked(
         return decorated.wrap(call)
 
     return decorate
+
+
+def fitted_name(name: str) -> str:
+    """Return a computed lock name, or its start and a digest if the name is too long or is invalid Unicode.
+
+    The start is kept because permissions match prefixes. The result must be the same in all releases, or their
+    processes would not exclude each other.
+    """
+    if not isinstance(name, str):
+        return name  # `Lock` reports the type
+    with suppress(UnicodeEncodeError):  # JSON and file names can contain lone surrogates
+        if len(name.encode()) <= commands.LOCK_NAME_BYTES_MAX:
+            return name
+    encoded = name.encode(errors="surrogatepass")
+    suffix = "~" + hashlib.sha256(encoded).hexdigest()[:32]
+    return encoded[: commands.LOCK_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore") + suffix
 
 
 _SEQUENCER = re.compile(
@@ -628,6 +651,16 @@ def gate_notice(caller: Caller) -> str:
     """
     loop = caller.loop
     return "" if loop is None else loop.engine.requests.gate.text(loop.clock())
+
+
+def _check_label(label: str) -> str:
+    label = check_name(label, "metric_label", commands.LOCK_NAME_BYTES_MAX)
+    if label.startswith((ELECTION, JOB_PREFIX, UPDATE)) or is_shard_lock(label):
+        raise ConfigurationError(
+            f"metric_label={label!r} is invalid. Its prefix identifies coord's own locks in the metrics. Use another "
+            "prefix."
+        )
+    return label
 
 
 def check_delay(lock_delay: float | timedelta | None) -> float | None:

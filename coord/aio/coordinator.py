@@ -257,6 +257,7 @@ class Coordinator:
         timeout: float | timedelta | None = -1,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> Lock:
         """Return a handle on the lock `name`."""
         lock = self.sync.lock(
@@ -270,6 +271,7 @@ class Coordinator:
             timeout=timeout,
             ttl=ttl,
             cached=cached,
+            metric_label=metric_label,
         )
         return Lock(self, lock)
 
@@ -288,6 +290,7 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> AsyncDecorator[NoReturn]: ...
 
     @overload
@@ -305,6 +308,7 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> AsyncDecorator[None]: ...
 
     @guesses.usage('@here.locked("name")')
@@ -322,6 +326,7 @@ class Coordinator:
         reclaim: bool = False,
         ttl: float | timedelta | None = None,
         cached: bool = False,
+        metric_label: str | None = None,
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
@@ -340,6 +345,7 @@ class Coordinator:
             reclaim=reclaim,
             ttl=ttl,
             cached=cached,
+            metric_label=metric_label,
         )
 
     @guesses.usage('@here.once("name", key=lambda: str(date.today()))')

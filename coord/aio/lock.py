@@ -218,7 +218,7 @@ def locked(
         function = Decorated(fn, "locked", ("hold",), name, asynchronous=True)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
-            lock = bridge.sync.lock(function.prepare(arguments, keywords), **options)
+            lock = bridge.sync.lock(locks.fitted_name(function.prepare(arguments, keywords)), **options)
             block = blocks.AsyncLockBlock(lock, blocks.of_lock(bridge.caller, lock.name), sys._getframe())
             try:
                 hold = await acquire(bridge, lock, on_busy == "wait" or timeout != -1, timeout)

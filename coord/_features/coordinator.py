@@ -345,7 +345,7 @@ class Coordinator:
 
         Raises ConfigurationError for an invalid name, label or number.
         """
-        return Lock(
+        lock = Lock(
             self._caller,
             name,
             shared=shared,
@@ -359,6 +359,7 @@ class Coordinator:
             cached=cached,
             metric_label=metric_label,
         )
+        return locks.for_application(lock)
 
     @overload
     def locked(

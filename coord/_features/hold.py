@@ -80,11 +80,13 @@ class Hold:
         notify: Callable[[LockRequest], None],
         name: str,
         ttl: float | None = None,
+        before_release: Callable[[str], None] | None = None,
         **arguments: Any,
     ) -> None:
         """Create a `Hold` before its lock is requested. `ttl` is in seconds. See `LockRequest` for other arguments."""
         self._caller = caller_of(coordinator)
         self._loop = loop
+        self._before_release = before_release
         self._pid = os.getpid()
         self._request = LockRequest(name, notify=notify, lost=self._was_lost, **arguments)
         if ttl is not None:
@@ -238,6 +240,7 @@ class Hold:
         loop, request = self._loop, self._request
         waiter, deadline = loop.waiter(), loop.clock() + self._caller.default_timeout
         try:
+            announce_release(self)
             was_held = self.held()
             if not self._mark_ended(RELEASED):
                 raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
@@ -469,8 +472,15 @@ def give_up(hold: Hold) -> None:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
 
+def announce_release(hold: Hold) -> None:
+    """Notify a framework's plugin that the current thread or task is about to release `hold`."""
+    if hold._before_release is not None and not hold._end:
+        hold._before_release(hold._request.metric_label)
+
+
 def release_if_borrowed(hold: Hold) -> bool:
     """Release a hold that came from the cache, and return True. Return False if the release would have to block."""
+    announce_release(hold)  # a blocking release continues on another thread, which cannot identify the calling task
     request, loop = hold._request, hold._loop
     if not (
         request.cached

@@ -31,7 +31,7 @@ from coord._consensus.wire.shard_summary import is_shard_lock
 from coord._durations import in_seconds
 from coord._features import blocks, guesses
 from coord._features.callables import Decorated, Name
-from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
@@ -60,6 +60,9 @@ if TYPE_CHECKING:
 DELAY_SECONDS_MAX = 60.0
 #: How long a shared request waits before it checks whether it is waiting for its own caller.
 _NESTED_CHECK_SECONDS = 0.25
+
+#: A plugin's function that receives the metric label of an application's lock, in the thread or task that releases it.
+BEFORE_RELEASE: CallerVar[Callable[[str], None] | None] = CallerVar(lambda: None, per_run=False)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -173,6 +176,7 @@ class Lock:
         self._reclaim = bool(reclaim)
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
+        self._before_release: Callable[[str], None] | None = None
         self._mutex = threading.RLock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
@@ -326,6 +330,7 @@ class Lock:
             reclaim=self._reclaim,
             cached=self._cached,
             metric_label=self._metric_label,
+            before_release=self._before_release,
         )
 
     def _current_hold(self) -> Hold | None:
@@ -567,7 +572,7 @@ def locked(
         decorated = Decorated(fn, "locked", ("hold",), name)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            lock = Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options)
+            lock = for_application(Lock(caller, fitted_name(decorated.prepare(arguments, keywords)), **options))
             try:
                 hold = lock.acquire(blocking=on_busy == "wait" or timeout != -1, timeout=timeout)
                 if hold is None:
@@ -622,6 +627,12 @@ def check_sequencer(
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Checks and small helpers, which elections use too.
+
+
+def for_application(lock: Lock) -> Lock:
+    """Apply `BEFORE_RELEASE` to `lock`, and return the lock. coord's own locks do not use this function."""
+    lock._before_release = BEFORE_RELEASE.get(lock._caller)
+    return lock
 
 
 def abandon(lock: Lock) -> None:

@@ -125,7 +125,8 @@ class Lock:
         if not own:
             # `acquire()` followed by `AsyncExitStack.push_async_exit(lock)`.
             assert self._acquired is not None, "__aexit__ was called without a matching __aenter__"
-            await self._bridge.finish(leave, self._acquired, error)
+            if not release_if_borrowed(self._acquired):
+                await self._bridge.finish(leave, self._acquired, error)
             return
         if block not in own:
             block = blocks.ending(own, caller)

@@ -15,7 +15,9 @@ from support.pages import PAGES, blocks
 
 #: A name, a dotted name or a call without arguments.
 QUOTED = re.compile(r"(?<!`)`([A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*)(?:\(\))?`")
-LOGGERS = {name for path in SOURCES.values() for name in re.findall(r'Log\("(coord\.\w+)"', text(path))}
+LOGGERS = {
+    name for path in SOURCES.values() for name in re.findall(r'(?:Log|blocking_logger)\("(coord\.\w+)"', text(path))
+}
 #: Quoted words that the code need not contain: names from other software, and example values.
 FOREIGN = set((ROOT / "tests/pure/repository/foreign_names.txt").read_text().split())
 

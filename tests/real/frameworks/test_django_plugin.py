@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from frameworks.server import environment
+from support.pages import blocks, read
 from support.waiting import LONG_WAIT
 
 pytest.importorskip("django")
@@ -256,3 +257,143 @@ def test_the_command_has_coords_help_and_usage_errors(project):
     assert project.manage("coord", "--help") == project.manage("help", "coord") == expected
     assert "usage: coord job" in project.manage("coord", "job", "--help")
     assert "invalid choice" in project.manage("coord", "job", "nonsense", code=2)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Locks and transactions.
+
+LOCKING = """
+import logging, shop
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import connection, transaction
+from django.http import HttpResponse
+from django.test import Client, TestCase
+from django.urls import path
+
+connection.ensure_connection()
+from coord.contrib.django import async_here, here
+
+warned = []
+logging.getLogger("coord.django").addFilter(lambda record: warned.append(record.getMessage()))
+
+def block():
+    with here.lock("a"):
+        pass
+
+@async_here.locked("a")
+async def decorated_async():
+    pass
+
+async def block_async():
+    async with async_here.lock("a", cached=True):
+        pass
+    await asyncio.sleep(0)
+"""
+ATOMIC_REQUESTS = "DATABASES['default']['ATOMIC_REQUESTS'] = True"
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "here.locked('a')(lambda: None)()",
+        "async_to_sync(decorated_async)()",
+        pytest.param("block()", marks=pytest.mark.slow),
+        pytest.param("here.lock('a', cached=True).acquire().release()", marks=pytest.mark.slow),
+        pytest.param("async_to_sync(block_async)()", marks=pytest.mark.slow),
+    ],
+)
+def test_a_release_before_the_commit_warns_once(project, use):
+    project.configure(ATOMIC_REQUESTS)
+    source = f"""
+shop.urlpatterns.append(path("", lambda request: HttpResponse({use})))
+for _ in range(3):
+    assert Client().get("/").status_code == 200
+print(warned)
+"""
+    output = project.script(LOCKING + source)
+    assert output.count("Lock 'a' was released inside an open transaction") == 1
+    assert "non_atomic_requests(using='default')" in output
+
+
+def test_only_the_callers_own_transaction_and_lock_cause_the_warning(project):
+    source = """
+import unittest
+
+class Case(TestCase):
+    def test(self):
+        with self.assertNumQueries(0):
+            block()
+            async_to_sync(decorated_async)()
+
+assert unittest.TextTestRunner().run(unittest.TestSuite([Case("test")])).wasSuccessful()
+
+with transaction.atomic():
+    assert here.once("job", key="today")(lambda: 1)() == 1
+    transaction.on_commit(here.lock("a").acquire().release)
+
+async def release_during_another_tasks_transaction():
+    barrier = threading.Barrier(2)
+    await sync_to_async(lambda: connection.ensure_connection())()
+    asyncio.ensure_future(sync_to_async(transaction.atomic(lambda: [barrier.wait(), barrier.wait()]))())
+    await asyncio.to_thread(barrier.wait)
+    await decorated_async()
+    await asyncio.to_thread(barrier.wait)
+    await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+asyncio.run(release_during_another_tasks_transaction())
+assert not warned, warned
+
+with transaction.atomic(using="other"):
+    block()
+assert "database 'other'" in warned[0] and "ATOMIC_REQUESTS" not in warned[0]
+"""
+    project.script(LOCKING + source)
+
+
+MODELS = """
+from django.db import models
+
+class Account(models.Model):
+    id = models.AutoField(primary_key=True)
+    balance = models.IntegerField(default=0)
+"""
+SQLALCHEMY_MODELS = """
+from sqlalchemy import Table, create_engine, orm
+
+engine = create_engine("sqlite:///default")
+Session = orm.sessionmaker(engine)
+Base = orm.declarative_base()
+
+class Account(Base):
+    __table__ = Table("shop_account", Base.metadata, autoload_with=engine)
+"""
+
+
+def test_the_examples_of_the_locks_guide_commit_while_they_hold_the_lock(project):
+    pytest.importorskip("sqlalchemy")
+    project.configure(ATOMIC_REQUESTS)
+    (project.directory / "shop/models.py").write_text(MODELS)
+    (project.directory / "shop/database.py").write_text(SQLALCHEMY_MODELS)
+    with_django, with_sqlalchemy = (block for block in blocks(read("locks")) if "from shop." in block)
+    source = f"""
+import sqlalchemy
+
+held = []
+def committed(*ignored):
+    held.append(here.lock("account/1").locked())
+
+{with_django}
+with connection.schema_editor() as editor:
+    editor.create_model(Account)
+account = Account.objects.create(pk=1)
+django.db.models.signals.post_save.connect(lambda **details: transaction.on_commit(committed), weak=False)
+shop.urlpatterns.append(path("<int:pk>", deposit))
+Client().post("/1")
+
+{with_sqlalchemy}
+sqlalchemy.event.listen(Session, "after_commit", committed)
+deposit(1)
+account.refresh_from_db()
+print(account.balance, held, warned)
+"""
+    assert "2 [True, True] []" in project.script(LOCKING + source)

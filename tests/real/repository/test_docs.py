@@ -89,6 +89,8 @@ def test_every_page_with_code_is_tested() -> None:
 def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path) -> None:
     # Pydantic is optional, so its recipe has a separate test.
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
+    if page == "locks":  # frameworks/test_django_plugin.py runs the examples that need a project
+        code = [block for block in code if "from shop." not in block]
     assert forked_output("\n".join(code), workdir) == PRINTS[page]
 
 

@@ -11,21 +11,30 @@ _CUT = r"(?:\.\.\.|\n\[\.\.\.\]\n)"
 #: The end of an unquoted value: the next query parameter, or the quote that closes the surrounding string.
 _VALUE_END = r"""&\w+=|['"][\])},]*(?:['"\s]|$)"""
 
-# The first group of each pattern is kept. The length limits keep the time linear in the length of the text.
-_PATTERNS = (
-    # Passwords often contain an unencoded @ or /. PASSWORD is the placeholder in coord's own remedies.
-    re.compile(rf"({_USER})(?!PASSWORD@)\S{{0,4096}}(?=@)"),
-    re.compile(rf"({_USER})(?!\d+/)[^@\s]{{1,256}}?(?={_CUT})"),
-    re.compile(rf"({_CUT})[^@*\s]{{1,256}}(?=@)"),
-    re.compile(rf"""(password=)(?:\\?(['"])(?![,\])]).{{0,256}}?\2|(?:(?!{_VALUE_END})\S)+)""", re.IGNORECASE),
-)
+#: PASSWORD is the placeholder in coord's own remedies.
+_URL = re.compile(rf"({_USER})(?!PASSWORD@)(\S*)")
+_BEFORE_CUT = re.compile(rf"({_USER})(?!\d+/)[^@\s]{{1,256}}?(?={_CUT})")
+_AFTER_CUT = re.compile(rf"({_CUT})[^@*\s]{{1,256}}(?=@)")
+_PARAMETER = re.compile(rf"""(?i)(password=)(?:\\?(['"])(?![,\])]).{{0,256}}?\2|(?:(?!{_VALUE_END})\S)+)""")
+#: The longest text that release 0.4.0 stored. The search for cuts backtracks, and holds the GIL meanwhile.
+_CUT_LENGTH_MAX = 2000
 
 
 def without_passwords(text: str) -> str:
     """Return `text` with *** in place of the password of each URL, and of each value after `password=`.
 
-    Call this function before shortening a text, because a fragment of a URL may not be recognized. It is idempotent.
+    Call this function before shortening a text, because a fragment of a URL may not be recognized.
     """
-    for pattern in _PATTERNS:
-        text = pattern.sub(r"\1***", text)
+    # Listings pass every record through here, and a substring test is much faster than a pattern.
+    if "://" in text:
+        text = _URL.sub(_mask_login, text)
+    if "..." in text and len(text) <= _CUT_LENGTH_MAX:
+        text = _AFTER_CUT.sub(r"\1***", _BEFORE_CUT.sub(r"\1***", text))
+    if "password=" in text.lower():
+        text = _PARAMETER.sub(r"\1***", text)
     return text
+
+
+def _mask_login(url: re.Match[str]) -> str:
+    _, at, host = url[2].rpartition("@")  # passwords often contain an unencoded @ or /
+    return f"{url[1]}***@{host}" if at else url[0]

@@ -17,7 +17,7 @@ COMMANDS = {
     "mutants": "known bugs, injected one at a time, and how soon the simulation catches each",
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
     "paxos": "random schedules of the registers alone, and of three-phase commit",
-    "scheduling": "schedules for days or months in virtual time, with outages, restarts and changes of leader",
+    "scheduling": "schedules in virtual time: with faulty workers, or for months with outages and restarts",
     "shards": "shards in virtual time, with kills, pauses and partitions of workers and members",
     "elastic": "elastic groups in virtual time: roll-outs, scaling, kills and bootstrap by DNS",
     "postgres-simulation": "the PostgreSQL backend in virtual time: failovers, restores, clock steps, kills and pauses",

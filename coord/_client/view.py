@@ -179,10 +179,11 @@ class GroupView(Protocol):
         """
         ...
 
-    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
-        """Read a key without blocking. This method runs on the loop thread, and `done` is called there later.
+    def peek(self, keys: Sequence[str], done: Callable[[dict[str, KeyRecord | None]], None]) -> None:
+        """Read keys without blocking. This method runs on the loop thread, and `done` is called there later.
 
-        `done` gets None if the key is absent, or if it cannot be read in this way. The record may be stale.
+        `done` gets each key once, in one or several calls. A record may be stale, and is None if the key is absent or
+        cannot be read in this way.
         """
         ...
 

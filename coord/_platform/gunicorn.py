@@ -8,16 +8,26 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from coord._platform import forks
 from coord._platform.instances import instances
 
 _PRELOADING = "gunicorn's master has no workers yet"
 
+
+class _Run(NamedTuple):
+    """A scheduled run that postpones the recycling of this worker."""
+
+    started_at: float
+    is_before_limit: bool
+
+
 _recycling = forks.ForkGuard()
+_runs: list[_Run] = []
 
 
 def is_host() -> bool:
@@ -69,21 +79,41 @@ def is_due_for_recycling() -> bool:
     return not worker.alive or worker.nr >= (worker.max_requests % sys.maxsize or sys.maxsize)
 
 
+def admits_run(seconds: float) -> bool:
+    """Return whether this process may start a run that is expected to take `seconds`.
+
+    A worker that is due for recycling has no replacement until it exits, so its other schedules must continue during a
+    long run. But overlapping runs must not keep it alive forever. Once the runs from before the limit have ended, it
+    therefore admits only runs that are much shorter than a run in progress.
+    """
+    if not is_due_for_recycling():
+        return True
+    now = time.monotonic()
+    is_waiting = any(run.is_before_limit or 2 * seconds < now - run.started_at for run in _runs.copy())
+    return is_waiting and bool(_recycled_worker().alive)
+
+
 @contextmanager
-def recycling_postponed() -> Iterator[None]:
+def recycling_postponed(seconds: float) -> Iterator[bool]:
     """Keep gunicorn's `max_requests` from ending this worker until the last of these blocks has ended.
 
     gunicorn replaces a worker only after it has exited, so a worker that waited for a run would stall the server.
+    The block receives the result of `admits_run(seconds)`.
     """
     if (worker := _recycled_worker()) is None:
-        yield
+        yield True
         return
     with _recycling.lock:
         worker.max_requests += sys.maxsize
+        run = _Run(time.monotonic(), is_before_limit=not is_due_for_recycling())
+        if is_admitted := admits_run(seconds):
+            _runs.append(run)
     try:
-        yield
+        yield is_admitted
     finally:
         with _recycling.lock:
+            if is_admitted:
+                _runs.remove(run)
             worker.max_requests -= sys.maxsize
             if worker.alive and worker.nr >= worker.max_requests:
                 # It takes no more runs, and gunicorn would notice the limit only at the next request.

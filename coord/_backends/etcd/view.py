@@ -162,8 +162,8 @@ class EtcdView(RefusingView):
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _PrefixMirror(self.engine, prefix, changed, ended)
 
-    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
-        self._loop.post(partial(done, None))  # every read of etcd blocks a thread
+    def peek(self, keys: Sequence[str], done: Callable[[dict[str, KeyRecord | None]], None]) -> None:
+        self._loop.post(partial(done, dict.fromkeys(keys)))  # every read of etcd blocks a thread
 
     # -- locks
 

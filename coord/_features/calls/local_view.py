@@ -181,8 +181,8 @@ class LocalView(ABC):
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _LocalFollowing(self._loop, self.copy, prefix, changed, ended)
 
-    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
-        self._loop.post(lambda: done(self.copy.machine.store.get(key)))
+    def peek(self, keys: Sequence[str], done: Callable[[dict[str, KeyRecord | None]], None]) -> None:
+        self._loop.post(lambda: done({key: self.copy.machine.store.get(key) for key in keys}))
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)

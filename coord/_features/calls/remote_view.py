@@ -81,6 +81,8 @@ T = TypeVar("T")
 _RANGE_TRIES = 10
 #: The maximum delay between attempts to reach the leader, in seconds.
 _RETRY_SECONDS = 0.1
+#: `peek` reads up to this many rows of a range to save one query.
+_ROWS_PER_QUERY = 6
 
 
 class Position(NamedTuple):
@@ -100,6 +102,8 @@ class RemoteView:
         caller.inline_write = inline_write
         self.caches = Caches(caches, loop.post)
         self.config: ConfigReader = RemoteReader(self, None)
+        #: The number of rows in the last range that `peek` has read.
+        self._peeked_rows: float = 0
         self._tickets = itertools.count(1)
         #: The stream number of each watch. Only the loop's thread accesses this.
         self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
@@ -314,12 +318,30 @@ class RemoteView:
     def follow(self, prefix: str, changed: Callable[[], None], ended: Callable[[CoordError], None]) -> PrefixCopy:
         return _RemoteFollowing(self.remote, prefix, changed, ended)
 
-    def peek(self, key: str, done: Callable[[KeyRecord | None], None]) -> None:
-        def answered(answer: QueryResponse | CoordError) -> None:
-            row = answer.value if isinstance(answer, QueryResponse) and answer.status == OK else None
-            done(None if row is None else _record(row))
+    def peek(self, keys: Sequence[str], done: Callable[[dict[str, KeyRecord | None]], None]) -> None:
+        def get(key: str) -> None:
+            self._peek("get", (key,), lambda row: done({key: None if row is None else _record(row)}))
 
-        self._loop.post(partial(self.remote.queries.add, Query("get", (key,), answered)))
+        def on_page(page: Any) -> None:
+            rows = {} if page is None else {row[0]: row for row in page[2]}
+            self._peeked_rows = len(rows) or math.inf  # the client may lack the permission for the prefix
+            done({key: _record(rows[key]) for key in keys if key in rows})
+            for key in keys:
+                if key not in rows:
+                    get(key)
+
+        if (len(keys) - 1) * _ROWS_PER_QUERY > self._peeked_rows:
+            prefix = os.path.commonprefix(keys)  # noqa: RUF071 (keys are not file paths)
+            self._peek("range", (prefix, "", 0, True), on_page)
+        else:
+            for key in keys:
+                get(key)
+
+    def _peek(self, query_name: str, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> None:
+        def answered(answer: QueryResponse | CoordError) -> None:
+            done(answer.value if isinstance(answer, QueryResponse) and answer.status == OK else None)
+
+        self._loop.post(partial(self.remote.queries.add, Query(query_name, arguments, answered)))
 
     def observe(
         self, name: str, on_change: Callable[[LeaderInfo | None], None], ended: Callable[[CoordError], None]

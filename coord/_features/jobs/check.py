@@ -6,6 +6,7 @@ import math
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
@@ -21,7 +22,7 @@ from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import gate_notice
 from coord._features.work import Work, WorkCall
-from coord._platform.gunicorn import is_due_for_recycling, recycling_postponed
+from coord._platform.gunicorn import recycling_postponed
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
@@ -77,6 +78,16 @@ class Finding(NamedTuple):
     is_answered: bool = False
 
 
+@dataclass
+class PastRuns:
+    """The results of a schedule's earlier runs in this process."""
+
+    #: The checks whose run was cancelled but has not returned.
+    stuck: set[object] = field(default_factory=set)
+    #: The duration of the latest run.
+    seconds: float = 0.0
+
+
 class CheckOwner(Protocol):
     """The timer, as its checks use it from their threads."""
 
@@ -97,12 +108,16 @@ class ScheduleCheck:
         schedule: Schedule,
         plan: SchedulePlan,
         store: CoordinatorStore,
-        stuck: set[object],
+        past: PastRuns,
         step: Step,
         trigger: Trigger | None,
     ) -> None:
-        """Create a check. `stuck` has the schedule's checks whose run was cancelled but has not returned."""
-        self._timer, self._schedule, self._store, self._stuck = timer, schedule, store, stuck
+        self._timer = timer
+        self._schedule = schedule
+        self._store = store
+        self._past = past
+        #: Whether the job's function was called.
+        self.has_run = False
         self.plan, self.step, self.trigger, self.started_at = plan, step, trigger, store.clock()
         self._jobs = schedule.caller.jobs
         #: Undoes what keeps the process alive for the run.
@@ -128,7 +143,7 @@ class ScheduleCheck:
                 report("Schedule %r cannot run, and will be retried every %g s: %s", name, _REFUSED_SECONDS, error)
         finally:
             self._end(finding)
-            self._stuck.discard(self)
+            self._past.stuck.discard(self)
 
     def _end(self, finding: Finding) -> bool:
         """Return the schedule to the timer. Return False if that has already happened."""
@@ -140,9 +155,9 @@ class ScheduleCheck:
 
     def _on_cancel(self) -> None:
         """Let the schedule continue without this thread, which may never return."""
-        self._stuck.add(self)
+        self._past.stuck.add(self)
         if not self._end(Finding(has_failed=True, is_answered=True)):
-            self._stuck.discard(self)
+            self._past.stuck.discard(self)
 
     def _check(self) -> Finding:
         """Refresh the stored timetable, and start the triggered or pending run if possible."""
@@ -220,6 +235,7 @@ class ScheduleCheck:
 
         def call(hold: Hold) -> None:
             nonlocal ending
+            self.has_run = True
             self._timer.on_call(schedule.name, schedule.timetable.after(store.now()) or math.inf)
             ending = ""  # the call reports its own failure
             schedule.call(
@@ -259,6 +275,6 @@ class ScheduleCheck:
     def _is_allowed(self, may_start: Callable[[float], bool]) -> bool:
         # Without this, the last worker could stop before it has updated the timetable's key.
         self._cleanup.enter_context(self._jobs.awaited())
-        self._cleanup.enter_context(recycling_postponed())
+        is_admitted = self._cleanup.enter_context(recycling_postponed(self._past.seconds))
         is_declared = DECLARED.get(self._schedule.caller).get(self._schedule.name) is self._schedule
-        return is_declared and not is_due_for_recycling() and self._timer.may_run and may_start(self._store.now())
+        return is_declared and is_admitted and self._timer.may_run and may_start(self._store.now())

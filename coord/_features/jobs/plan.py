@@ -18,10 +18,6 @@ RENEW_SECONDS = 21_600.0
 _DAY = 86_400.0
 #: The config map accepts no TTL of a billion seconds or more.
 _TTL_MAX = 9e8
-#: The seconds for which the first backup waits for the preferred worker, unless the period or `grace` is short.
-_STEP_SECONDS, _STEP_SECONDS_MIN = 1.0, 0.05
-#: Each further backup waits this many times as long, so the number of workers that check a run grows only slowly.
-_BACKUP_FACTOR, _RANK_MAX = 3.0, 30
 #: If the timetable's key is deleted or replaced while a process is running, a due time of this age still runs.
 _RECENT_SECONDS = 60.0
 _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
@@ -133,9 +129,8 @@ class SchedulePlan:
         self._due = self._following = self.due_start = self.next_start = math.inf
         #: The due time to which neither `grace` nor the jitter applies.
         self._first: object = None
-        window = min(grace or math.inf, timetable.period_floor - jitter.seconds)
-        #: The delay of the first backup. It must leave time to start the run.
-        self.step = max(min(_STEP_SECONDS, window / 2), min(_STEP_SECONDS_MIN, (grace or math.inf) / 2))
+        #: No run has fewer seconds than this in which it may start.
+        self.window_min = max(0.0, min(grace or math.inf, timetable.period_floor - jitter.seconds))
         #: The due time that needs nothing more from this process. This is not a high-water mark, which would block all
         #: runs after the clock has been ahead.
         self._finished = -math.inf
@@ -151,9 +146,16 @@ class SchedulePlan:
         """Return when a check is needed even if no run is pending, as after a start or after the clock was set back."""
         return -math.inf if self._renewed is None or now < self._now else self._renewed + RENEW_SECONDS
 
-    def delay(self, rank: int) -> float:
-        """Return how many seconds the worker with this rank waits for the workers before it to start a run."""
-        return self.step * _BACKUP_FACTOR ** (min(rank, _RANK_MAX) - 1) if rank else 0.0
+    def window(self, since: float) -> float:
+        """Return for how many seconds after the time `since` the pending run may start.
+
+        If its grace period is over by then, return the time that is left to report that.
+        """
+        end = self._grace_end()
+        return max(0.0, min(end if since <= end else math.inf, self.next_start) - since)
+
+    def _grace_end(self) -> float:
+        return math.inf if self._grace is None or self._due == self._first else self.due_start + self._grace
 
     def start(self, now: float) -> None:
         """Start a check at the time `now`."""
@@ -233,8 +235,7 @@ class SchedulePlan:
 
     def may_start(self, now: float) -> bool:
         """Return whether a run for the pending due time may start at the time `now`."""
-        is_in_grace = self._grace is None or self._due == self._first or now <= self.due_start + self._grace
-        return self.due_start <= now < self.next_start and is_in_grace
+        return self.due_start <= now < self.next_start and now <= self._grace_end()
 
     def is_missed(self) -> bool:
         """Return whether the grace period of the pending run was already over when this check started."""

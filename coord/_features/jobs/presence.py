@@ -9,8 +9,8 @@ import hashlib
 import math
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import count
-from typing import Any
+from itertools import count, zip_longest
+from typing import Any, NamedTuple
 
 from coord._client.loop import Loop
 from coord._client.proposals import Maker
@@ -24,6 +24,7 @@ from coord._consensus.wire.timetable import serving_key, serving_owner
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.jobs.definition import Schedule
+from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.records import LOCK
 from coord._platform.logs import Log
 from coord._platform.threads import Task
@@ -37,7 +38,7 @@ _RETRY_SECONDS, _RETRY_SECONDS_MAX = 1.0, 60.0
 _DENIED_SECONDS = 600.0
 #: The bytes of definitions in one SERVING key. Every worker receives a whole key when one definition in it changes.
 _PAGE_BYTES = 8192
-#: Bytes that a definition needs besides its text: its encoding, and its position in the list of declined schedules.
+#: Bytes that a definition needs besides its text: its encoding, and its items in `declined` and `penalties`.
 _OVERHEAD_BYTES = 16
 #: Seconds for which workers may declare different timetables without a warning, as in a rolling deployment.
 _DIFFERENCE_SECONDS = 45.0
@@ -45,6 +46,8 @@ _DIFFERENCE_SECONDS = 45.0
 _OBSERVED_MAX = 128
 #: Seconds by which an observer may lag behind the state that a check has read.
 _LAG_SECONDS = 0.1
+#: A higher penalty is malformed. The next one might not be storable.
+_PENALTY_MAX = 2**53
 _MASK, _ODD = 2**64 - 1, 0x9E3779B97F4A7C15
 
 
@@ -157,11 +160,11 @@ class Announcer:
     """
 
     def __init__(
-        self, caller: Caller, loop: Loop, wanted: Callable[[], Mapping[str, bool]], settled: Callable[[], None]
+        self, caller: Caller, loop: Loop, wanted: Callable[[], Mapping[str, int | None]], settled: Callable[[], None]
     ) -> None:
         """Create the announcer.
 
-        wanted: returns the definitions to announce, each with whether this process declines to be preferred for it.
+        wanted: returns the definitions to announce, each with this process's penalty, or None if it cannot run.
         settled: called when the keys have become up to date.
         """
         self._caller, self._loop, self._wanted, self._settled = caller, loop, wanted, settled
@@ -200,7 +203,7 @@ class Announcer:
                 return
         self._settled()
 
-    def _paginate(self, wanted: Mapping[str, bool]) -> Iterator[tuple[int, list[Any]]]:
+    def _paginate(self, wanted: Mapping[str, int | None]) -> Iterator[tuple[int, list[Any]]]:
         pages = self._pages = [[one for one in page if one in wanted] for page in self._pages]
         placed = {one for page in pages for one in page}
         unplaced = [one for one in reversed(list(wanted)) if one not in placed]
@@ -214,9 +217,7 @@ class Announcer:
             while unplaced and ((room := room - _size(unplaced[-1])) >= 0 or not page):
                 page.append(unplaced.pop())
             if page:
-                # Readers of 0.3.0 skip items that are not strings.
-                declined = [place for place, one in enumerate(page) if wanted[one]]
-                yield number, [*page, {"declined": declined}] if declined else [*page]
+                yield number, _page_value(page, wanted)
 
     def _write(self, number: int, value: list[Any] | None) -> None:
         loop, key = self._loop, serving_key(self._caller.owner, number)
@@ -267,12 +268,12 @@ class Roster:
 
     def __init__(self, owner: str) -> None:
         self._owner, self._seed = owner, _hash(owner)
-        #: By encoded value, because the workers of one release have equal values: the definitions that the value
-        #: declares, and those of them that it does not decline.
-        self._decoded: dict[bytes, tuple[frozenset[str], frozenset[str]]] = {}
+        #: By encoded value, because the workers of one release mostly have equal values.
+        self._decoded: dict[bytes, _Page] = {}
         #: The hashes of the owners that have each value, by owner.
         self._owners: dict[bytes, dict[str, int]] = {}
-        self._ranks: dict[str, tuple[int, int]] = {}
+        #: By definition: this worker's penalty, and its place with that penalty.
+        self._ranks: dict[str, tuple[int, Place]] = {}
 
     def load(self, items: list[tuple[str, KeyRecord]]) -> None:
         """Replace the roster with the SERVING keys `items`."""
@@ -283,17 +284,31 @@ class Roster:
                     self._decoded[record.value] = known.get(record.value) or _read_page(value_of(record))
                 self._owners.setdefault(record.value, {})[owner] = _hash(owner)
 
-    def rank(self, definition: str) -> tuple[int, int]:
-        """Return this worker's rank for a schedule, from 0, and the number of candidates including this worker.
+    def rank(self, definition: str, penalty: int = NO_PENALTY) -> Place:
+        """Return this worker's place in the order of a schedule, given its own penalty.
 
         This is rendezvous hashing: a worker that joins or leaves does not change the order of the others.
         """
-        if (found := self._ranks.get(definition)) is None:
+        if (found := self._ranks.get(definition)) is None or found[0] != penalty:
             key = _hash(definition)
-            pages = (self._owners[value] for value, (_, able) in self._decoded.items() if definition in able)
-            others, own = {seed for owners in pages for seed in owners.values()}, _score(key, self._seed)
-            found = self._ranks[definition] = sum(_score(key, seed) > own for seed in others), len(others) + 1
-        return found
+            penalties = self._penalties(definition) | {self._seed: penalty}
+            order = sorted(penalties, key=lambda seed: (penalties[seed], -_score(key, seed)))
+            place = Place(order.index(self._seed), len(order), list(penalties.values()).count(NO_PENALTY))
+            found = self._ranks[definition] = penalty, place
+        return found[1]
+
+    def failure_penalty(self, definition: str) -> int:
+        """Return a penalty that puts this worker after all others."""
+        return max([RECYCLING_PENALTY, *self._penalties(definition).values()]) + 1
+
+    def _penalties(self, definition: str) -> dict[int, int]:
+        """Return the penalties of the other workers that can run a schedule, by the hash of their owner."""
+        return {
+            seed: page.penalties[definition]
+            for value, page in self._decoded.items()
+            if definition in page.penalties
+            for seed in self._owners[value].values()
+        }
 
     def forget(self, definition: str) -> None:
         self._ranks.pop(definition, None)
@@ -337,12 +352,39 @@ class Differences:
             )
 
 
-def _read_page(value: object) -> tuple[frozenset[str], frozenset[str]]:
+class _Page(NamedTuple):
+    """The content of a SERVING key."""
+
+    declared: frozenset[str]
+    #: The definitions that the worker can run, each with its penalty.
+    penalties: dict[str, int]
+
+
+def _page_value(page: list[str], penalties: Mapping[str, int | None]) -> list[Any]:
+    # Readers of 0.3.0 skip items that are not strings. Those of 0.4.0 read only `declined`, and so do not wait for a
+    # worker with a penalty.
+    declined = {place: penalties[one] for place, one in enumerate(page) if penalties[one] != NO_PENALTY}
+    details: dict[str, object] = {"declined": list(declined)}
+    if any(declined.values()):
+        details["penalties"] = list(declined.values())
+    return [*page, details] if declined else [*page]
+
+
+def _read_page(value: object) -> _Page:
     declared = declared_in(value)
-    last = value[-1] if isinstance(value, list) and value else None
-    places = last.get("declined") if isinstance(last, dict) else None
-    declined = {place for place in places if isinstance(place, int)} if isinstance(places, list) else ()
-    return frozenset(declared), frozenset(one for place, one in enumerate(declared) if place not in declined)
+    penalties = dict.fromkeys(declared, NO_PENALTY)
+    details = value[-1] if isinstance(value, list) and value else None
+    for place, penalty in zip_longest(_list_in(details, "declined"), _list_in(details, "penalties")):
+        if isinstance(place, int) and 0 <= place < len(declared):
+            penalties.pop(declared[place], None)
+            if isinstance(penalty, int) and NO_PENALTY < penalty < _PENALTY_MAX:
+                penalties[declared[place]] = penalty
+    return _Page(frozenset(declared), penalties)
+
+
+def _list_in(details: object, field: str) -> list[object]:
+    found = details.get(field) if isinstance(details, dict) else None
+    return found if isinstance(found, list) else []
 
 
 def _hash(text: str) -> int:

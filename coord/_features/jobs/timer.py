@@ -31,7 +31,7 @@ from coord._features.jobs.records import RETRY_DELAYS
 from coord._features.jobs.rules import Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS, read_trigger
-from coord._features.jobs.turn import Turn
+from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._platform.logs import Log
 from coord.errors import CoordError
@@ -90,6 +90,8 @@ class Timer:
         self._checks: dict[str, ScheduleCheck] = {}
         #: The number of reads that are in flight without a thread.
         self._peeks = 0
+        #: Those of the reads that have yet to be sent, by key. Schedules that are due together share one request.
+        self._unsent_peeks: dict[str, Turn] = {}
         #: While the function runs: the first due time after that of the run.
         self._running: dict[str, float] = {}
         #: Since when this process has been unable to start a run, and for which schedules it has announced that.
@@ -197,7 +199,7 @@ class Timer:
         if entry is not None:
             self._held_locks.forget(name)
             self._roster.forget(entry.schedule.definition)
-            self._stuck[name] = entry.stuck
+            self._stuck[name] = entry.past.stuck
             self._unready.pop(name, None)
             self._declined.discard(name)
             self._wake.pop(name, None)
@@ -207,15 +209,14 @@ class Timer:
         if schedule is not None:
             self._withdrawals.pending.pop(schedule.path, None)
             entry = self._entries[name] = Turn(schedule, self._roster, self._followed[RETRY_DELAYS], self.is_unreported)
-            entry.stuck = self._stuck.pop(name, entry.stuck)
+            entry.past.stuck = self._stuck.pop(name, entry.past.stuck)
             if name not in self._checks:
                 self._set_wake(name, -math.inf)
         self._announcer.invalidate()
         self._on_change("")
 
     def serving_changed(self) -> None:
-        self._announcer.invalidate()
-        self._announcer.update()
+        self._announce()
         self._on_change("")
         self._tick_in(0.0)
 
@@ -236,8 +237,7 @@ class Timer:
             self._read_triggers()
         now = self._loop.wall_clock()
         for name in self._wake:
-            entry = self._entries[name]
-            is_pending = entry.was_blocked or entry.ready_at <= now
+            is_pending = self._entries[name].is_waiting(now)
             if SERVING in changes or name in self._triggers or (RETRY_DELAYS in changes and is_pending):
                 self._wake[name] = self._wake_min = -math.inf
         self._tick()
@@ -249,7 +249,7 @@ class Timer:
                 self._triggers[path.removeprefix(TRIGGERS).rpartition("/")[0]] = trigger
         for name, trigger in self._triggers.items():
             if trigger != known.get(name) and name in self._entries:
-                self._entries[name].not_before = -math.inf
+                self._entries[name].on_trigger()
 
     def _open_trigger(self, entry: Turn) -> Trigger | None:
         return None if (found := self._triggers.get(entry.name)) == entry.answered else found
@@ -263,8 +263,15 @@ class Timer:
     def _served(self) -> dict[str, Schedule]:
         return {name: entry.schedule for name, entry in self._entries.items()} if self.may_run else {}
 
-    def _announcement(self) -> dict[str, bool]:
-        return {schedule.definition: name in self._declined for name, schedule in self._served().items()}
+    def _announcement(self) -> dict[str, int | None]:
+        return {
+            schedule.definition: None if name in self._declined else self._entries[name].penalty
+            for name, schedule in self._served().items()
+        }
+
+    def _announce(self) -> None:
+        self._announcer.invalidate()
+        self._announcer.update()
 
     def _may_delete_key(self, name: str) -> bool:
         # The roster must already show the withdrawal, so that one of two workers that withdraw together deletes the
@@ -323,7 +330,7 @@ class Timer:
         if (now := self._now) < before:
             self._wake, self._wake_min = dict.fromkeys(self._wake, -math.inf), -math.inf
             for entry in self._entries.values():
-                entry.ready_at, entry.not_before = min(entry.ready_at, now), -math.inf
+                entry.on_clock_set_back(now)
         if now >= self._wake_min:
             for name in [name for name, at in self._wake.items() if at <= now]:
                 self._plan(self._entries[name], now)
@@ -348,11 +355,14 @@ class Timer:
         while self._queued and len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run:
             if started == _STARTS_MAX:
                 self._tick_in(0.0)
-                return
+                break
             name = self._queued.popleft()
             # The schedule may have been withdrawn or replaced while it was queued.
             if name in self._entries and name not in self._wake and name not in self._checks:
                 started += self._start_check(self._entries[name], now)
+        if entries := self._unsent_peeks:
+            self._unsent_peeks = {}
+            self._caller.view.peek(list(entries), partial(self._on_peek, entries))
         if self.may_run:
             self._tick_in(self._wake_min - now)
 
@@ -360,29 +370,37 @@ class Timer:
         name, plan, trigger = entry.name, entry.plan, self._open_trigger(entry)
         if plan.upkeep_at(now) <= now:
             step, trigger = Step.UPKEEP, None
-        elif trigger is None and entry.checked != plan.pending() and entry.delay():
+        elif trigger is None and entry.state is State.DUE and entry.place().rank:
             # The preferred worker has most likely completed the run, and confirming that needs no thread.
-            entry.checked, self._peeks = plan.pending(), self._peeks + 1
-            self._caller.view.peek(entry.schedule.path, partial(self._on_peek, entry))
+            entry.on_peek()
+            self._peeks += 1
+            self._unsent_peeks[entry.schedule.path] = entry
+            return False
+        elif entry.step_back_for_recycling():
+            self._announce()
+            self._plan(entry, now)
             return False
         elif not entry.is_ready(self._loop, self._recheck_unready):
             self._unready.setdefault(name, self._loop.clock())
             self._plan(entry, now)
             return False
         else:
-            step = Step.START if entry.checked != plan.pending() and not entry.delay() else Step.CHECK
+            step = Step.START if entry.state is State.DUE else Step.CHECK
         is_alone = len(self._checks) == len(self._running) and not self._queued
         store = CoordinatorStore(self._caller, None if is_alone else self._batcher.commit, loop=self._loop)
-        check = self._checks[name] = ScheduleCheck(self, entry.schedule, plan, store, entry.stuck, step, trigger)
+        check = self._checks[name] = ScheduleCheck(self, entry.schedule, plan, store, entry.past, step, trigger)
         start_thread(self._loop, f"schedule {name}", check.work)
         return True
 
-    def _on_peek(self, entry: Turn, record: KeyRecord | None) -> None:
-        name, self._peeks = entry.name, self._peeks - 1
-        if self._entries.get(name) is entry and name not in self._checks and not self._stopping:
-            if entry.plan.is_done_in(parse(value_of(record))):
-                entry.plan.finish()
-            self._plan(entry, self._loop.wall_clock())
+    def _on_peek(self, entries: dict[str, Turn], records: dict[str, KeyRecord | None]) -> None:
+        now = self._loop.wall_clock()
+        self._peeks -= len(records)
+        for path, record in records.items():
+            entry = entries[path]
+            if self._entries.get(entry.name) is entry and entry.name not in self._checks and not self._stopping:
+                if entry.plan.is_done_in(parse(value_of(record))):
+                    entry.plan.finish()
+                self._plan(entry, now)
         self._start_checks()
 
     def _on_call(self, name: str, following: float) -> None:
@@ -397,14 +415,16 @@ class Timer:
             if entry.plan is check.plan:
                 if finding.is_locked and not self._held_locks.observe(name):
                     finding = finding._replace(wait=None)
+                penalty = entry.penalty
                 entry.learn(check, finding, now, self._loop.clock() - check.started_at)
+                if entry.penalty != penalty:
+                    self._announce()
             self._plan(entry, now)
         self._withdrawals.update()
         self._start_checks()
 
     def _on_lock_free(self, name: str, wait: float) -> None:
-        entry, now = self._entries[name], self._loop.wall_clock()
-        entry.ready_at, entry.not_before = max(entry.ready_at, now), now + wait
+        self._entries[name].on_lock_free(self._loop.wall_clock(), wait)
         self._plan_soon(name)
 
     # -- problems

@@ -1,6 +1,6 @@
 """Decides when it is this process's turn to start a run. Times are from the wall clock.
 
-The workers that serve a schedule agree on an order (`Roster.rank`). The first starts the run when it is due, and the
+The workers that serve a schedule agree on an order (see `order`). The first starts the run when it is due, and the
 others check later and later whether it has. The order only saves work, because the job's lock and records decide
 whether a run starts.
 """
@@ -8,16 +8,19 @@ whether a run starts.
 from __future__ import annotations
 
 import math
+from enum import Enum, auto
+from typing import NamedTuple
 
 from coord._client.loop import Loop
 from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.timetable import period_key
-from coord._features.jobs.check import STUCK_MAX, Finding, ReportFilter, ScheduleCheck, Step
+from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
+from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place, last_call
 from coord._features.jobs.presence import Followed, Roster, value_of
 from coord._features.jobs.records import retry_path
 from coord._features.jobs.rules import Trigger
-from coord._platform.gunicorn import is_due_for_recycling
+from coord._platform.gunicorn import admits_run, is_due_for_recycling
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 
@@ -27,62 +30,108 @@ _log = Log("coord.jobs")
 _BACKOFF_SECONDS, _BACKOFF_SECONDS_MAX = 1.0, 8.0
 
 
+class State(Enum):
+    """What this process knows about the run for the newest due time."""
+
+    #: The run needs nothing more from this process.
+    IDLE = auto()
+    #: The run is due, and this process has not checked it.
+    DUE = auto()
+    #: A pause or a retry delay is in effect.
+    BLOCKED = auto()
+    #: The run was unfinished when this process last checked it.
+    UNFINISHED = auto()
+
+
+class _RetryDelay(NamedTuple):
+    """The delay after attempt number `tries` for the due time `due`, and its end by this machine's clock."""
+
+    due: float | None = None
+    tries: int = 0
+    until: float = math.inf
+
+
+class _Wait:
+    """This process's wait for the workers before it to start the run for `due`."""
+
+    def __init__(self) -> None:
+        self.state = State.IDLE
+        self.due: float | None = None
+        #: Since when the pending run, or else the next run, could start.
+        self.since = -math.inf
+        #: This worker's rank when the schedule was last planned.
+        self.rank = 0
+        self.retry = _RetryDelay()
+        #: No check starts before this time.
+        self.not_before = -math.inf
+        #: The last delay before a check was repeated without an event.
+        self.backoff = 0.0
+
+
 class Turn:
     """This process's turn for one schedule. `delays` has the pauses and retry delays."""
 
     def __init__(self, schedule: Schedule, roster: Roster, delays: Followed, is_unreported: ReportFilter) -> None:
-        self.name, self._roster, self._delays, self._is_unreported = schedule.name, roster, delays, is_unreported
-        #: The checks whose run was cancelled but has not returned.
-        self.stuck: set[object] = set()
-        self.schedule, self.plan = schedule, schedule.new_plan()
-        #: Since when the pending run, or else the next run, could start. The delay of this worker's rank is added.
-        self.ready_at = -math.inf
-        #: A pause or a retry delay was in effect when the schedule was last planned.
-        self.was_blocked = False
-        #: No check starts before this time, and the delay that has led to it.
-        self.not_before, self._backoff = -math.inf, 0.0
-        #: The last due time that a check has found unfinished.
-        self.checked: float | None = None
-        #: The due time whose attempts are counted, their number, and the last of them that failed in this process.
-        self._tries_due: float | None = None
-        self._tries = self._failed_try = 0
-        #: When the retry delay after the last attempt ends by this machine's clock, if that clock applies.
-        self._retry_at = math.inf
+        self.schedule = schedule
+        self.plan = schedule.new_plan()
+        self.past = PastRuns()
+        #: Moves this worker back in the order, until one of its runs succeeds.
+        self.penalty = NO_PENALTY
         #: The last trigger that needs nothing more from this process.
         self.answered: Trigger | None = None
+        self._wait = _Wait()
+        self._roster = roster
+        self._delays = delays
+        self._is_unreported = is_unreported
 
-    def _count_tries(self, due: float | None, tries: int) -> None:
-        if due != self._tries_due:
-            self._tries_due, self._tries, self._failed_try, self._retry_at = due, 0, 0, math.inf
-        if tries > self._tries:
-            self._tries, self._retry_at = tries, math.inf
+    @property
+    def name(self) -> str:
+        return self.schedule.name
+
+    @property
+    def state(self) -> State:
+        if (due := self.plan.pending()) is None:
+            return State.IDLE
+        return self._wait.state if due == self._wait.due else State.DUE
+
+    @property
+    def not_before(self) -> float:
+        """The time before which no check starts."""
+        return self._wait.not_before
+
+    def _enter(self, state: State) -> None:
+        self._wait.state = state
+        self._wait.due = self.plan.pending()
+
+    def place(self) -> Place:
+        return self._roster.rank(self.schedule.definition, self.penalty)
+
+    def is_waiting(self, now: float) -> bool:
+        """Return whether a change of the pauses and retry delays can change the result of `time`."""
+        return self._wait.state is State.BLOCKED or self._wait.since <= now
 
     def time(self, now: float) -> float:
         """Return when this process should try to start a run. If that is later than `now`, it may change by then."""
         plan = self.plan
+        wait = self._wait
+        place = self.place()
+        if self.penalty and place.rank < wait.rank:
+            # The shorter delay may already be over, and this worker would then race the workers that are before it.
+            wait.since = max(wait.since, now)
+        wait.rank = place.rank
         plan.advance(now)
         if (due := plan.pending()) is None:
-            self.was_blocked, self.ready_at = False, plan.next_start
-            return plan.next_start + plan.delay(self._roster.rank(self.schedule.definition)[0])
-        if self._tries and self._tries_due != due:
-            self._count_tries(due, 0)
-            self.ready_at = plan.due_start
+            self._enter(State.IDLE)
+            wait.since = plan.next_start
+            return wait.since + place.delay(plan.window_min)
         if (until := self._blocked_until(due, now)) is not None:
-            self.was_blocked, self.checked = True, due
+            self._enter(State.BLOCKED)
             return until
-        if self.was_blocked:
-            self.was_blocked, self.ready_at = False, now
-        delay = self.delay()
-        # A backup that is late for an earlier due time still lets the preferred worker go first.
-        turn = max(self.ready_at + delay, plan.due_start + min(delay, plan.step))
-        return min(turn, plan.next_start) if self._tries else turn
-
-    def delay(self) -> float:
-        """Return how long this process lets other workers go first. Each failed attempt rotates the order."""
-        rank, workers = self._roster.rank(self.schedule.definition)
-        if workers > 1 and self._failed_try == self._tries > 0:
-            return 2 * self.plan.step  # after the first two workers of the new order
-        return self.plan.delay((rank - self._tries) % workers)
+        if wait.state is State.BLOCKED:
+            self._enter(State.UNFINISHED if due == wait.due else State.DUE)
+            wait.since = now
+        wait.since = max(wait.since, plan.due_start)
+        return wait.since + place.delay(plan.window(wait.since))
 
     def _blocked_until(self, due: float, now: float) -> float | None:
         """Return when the job's pause or retry delay ends without an event, or None if it has neither."""
@@ -94,14 +143,16 @@ class Turn:
             return pause.until or math.inf
         if (record := delays.get(retry_path(name, period_key(due)))) is None:
             return None
-        self._count_tries(due, tries if isinstance(tries := value_of(record), int) else 1)
-        return min(self._retry_at, self.plan.next_start) if now < self._retry_at else None
+        known = self._wait.retry
+        is_known = known.due == due and known.tries >= (tries if isinstance(tries := value_of(record), int) else 1)
+        until = known.until if is_known else math.inf
+        return min(until, self.plan.next_start) if now < until else None
 
     def is_ready(self, loop: Loop, on_response: Task) -> bool:
         """Return whether this process can start a run now. See `Schedule.is_responsive` for `on_response`."""
-        if is_due_for_recycling():
+        if not admits_run(self.past.seconds):
             return False
-        if len(self.stuck) >= STUCK_MAX:
+        if len(self.past.stuck) >= STUCK_MAX:
             if self._is_unreported((self.name, "stuck")):
                 _log.error(
                     "Schedule %r cannot run in this process, because %d of its cancelled runs have not returned. Other "
@@ -118,27 +169,60 @@ class Turn:
             return False
         return self.schedule.is_responsive(loop, on_response)
 
+    def step_back_for_recycling(self) -> bool:
+        """Take a penalty if this worker has become due for recycling. Return whether the penalty is new."""
+        if self.penalty or not is_due_for_recycling():
+            return False
+        self.penalty = RECYCLING_PENALTY
+        return True
+
+    def on_peek(self) -> None:
+        self._enter(State.UNFINISHED)
+
+    def on_trigger(self) -> None:
+        self._wait.not_before = -math.inf
+
+    def on_clock_set_back(self, now: float) -> None:
+        self._wait.since = min(self._wait.since, now)
+        self._wait.not_before = -math.inf
+
+    def on_lock_free(self, now: float, lag: float) -> None:
+        self._wait.since = max(self._wait.since, now)
+        self._wait.not_before = now + lag
+
     def learn(self, check: ScheduleCheck, finding: Finding, now: float, seconds: float) -> None:
         """Record what the schedule waits for after a check that took `seconds`."""
-        plan, wait = self.plan, finding.wait
-        self.checked = due = plan.pending()
+        plan = self.plan
+        wait = self._wait
+        due = plan.pending()
+        self._enter(State.IDLE if due is None else State.UNFINISHED)
         if finding.is_answered:
             self.answered = check.trigger
+        if check.has_run:
+            self.past.seconds = seconds
+            self.penalty = RECYCLING_PENALTY if is_due_for_recycling() else NO_PENALTY
+        if finding.has_failed:
+            self.penalty = self._roster.failure_penalty(self.schedule.definition)
         if due is None:
-            self.ready_at = max(plan.next_start, now)
+            wait.since = max(plan.next_start, now)
         elif check.step is Step.UPKEEP:
-            self.ready_at = min(max(self.ready_at, plan.due_start), now)
+            wait.since = min(max(wait.since, plan.due_start), now)
         elif check.trigger is None:
-            self.ready_at = max(now, min(now + (wait or 0.0), plan.next_start))
-        self._count_tries(due, finding.tries)
+            wait.since = max(now, min(now + (finding.wait or 0.0), plan.next_start))
+        if finding.tries:
+            wait.retry = _RetryDelay(due, finding.tries, finding.retry_at)
+        wait.not_before = min(now + self._pause_after(check, finding, now, seconds), plan.next_start)
+
+    def _pause_after(self, check: ScheduleCheck, finding: Finding, now: float, seconds: float) -> float:
+        """Return the seconds before the next check, and update the backoff."""
+        wait = self._wait
+        if finding.wait is None:
+            wait.backoff = min(max(2 * wait.backoff, _BACKOFF_SECONDS), _BACKOFF_SECONDS_MAX)
+            # Another worker's retry delay may end while the run can still start.
+            latest = last_call(self.plan.window(now)) if finding.tries else 0.0
+            return min(wait.backoff - seconds, latest or math.inf)
+        wait.backoff = 0.0
         if finding.has_failed and check.trigger is None:
-            self._count_tries(due, finding.tries or self._tries + 1)
-            self._failed_try, wait = self._tries, _BACKOFF_SECONDS
-        if finding.tries and finding.tries == self._tries:
-            self._retry_at = finding.retry_at
-        if wait is None:
-            self._backoff = min(max(2 * self._backoff, _BACKOFF_SECONDS), _BACKOFF_SECONDS_MAX)
-            wait = self._backoff - seconds
-        else:
-            self._backoff = 0.0
-        self.not_before = min(now + wait, plan.next_start)
+            # With `retry=0`, the workers would otherwise pass a failing job around in a busy loop.
+            return _BACKOFF_SECONDS if self.place().workers == 1 else 2 * _BACKOFF_SECONDS
+        return finding.wait

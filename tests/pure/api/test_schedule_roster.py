@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire.timetable import serving_key
-from coord._features.jobs.presence import Roster
+from coord._features.jobs.presence import Roster, _page_value
 
 DEFINITIONS = [f"job-{number}/0123456789ab" for number in range(400)]
 WORKERS = [f"host-{number}~00ff" for number in range(8)]
@@ -29,7 +29,7 @@ def orders(workers):
     """Return the order of the workers for each definition. Each worker splits its definitions differently."""
     values = {worker: [DEFINITIONS[: 9 * cut], DEFINITIONS[9 * cut :]] for cut, worker in enumerate(workers, 1)}
     rosters = {worker: roster_of(worker, values) for worker in workers}
-    ranks = [{roster.rank(one): worker for worker, roster in rosters.items()} for one in DEFINITIONS]
+    ranks = [{roster.rank(one)[:2]: worker for worker, roster in rosters.items()} for one in DEFINITIONS]
     return [[rank[place, len(workers)] for place in range(len(workers))] for rank in ranks]
 
 
@@ -48,3 +48,12 @@ def test_only_workers_that_declare_the_timetable_and_do_not_decline_it_count():
     assert [roster.rank(one)[1] for one in ("job/1", "other/1", "new/1")] == [2, 2, 1]
     own = {name: SimpleNamespace(definition=f"{name}/1") for name in ("job", "other")}
     assert roster.differing(own) == {"job": {"c"}}
+
+
+def test_a_penalty_moves_a_worker_back_and_looks_like_a_decline_to_release_0_4():
+    page = _page_value(["job/1", "other/1", "third/1"], {"job/1": 3, "other/1": None, "third/1": 0})
+    assert page[-1] == {"declined": [0, 1], "penalties": [3, None]}
+    roster = roster_of("a", {"b": [page], "c": [["job/1"]], "d": [["job/1", {"declined": [0], "penalties": ["?"]}]]})
+    assert roster.rank("job/1", 2) == (1, 3, 1)
+    assert roster.rank("job/1", roster.failure_penalty("job/1")) == (2, 3, 1)
+    assert roster.rank("other/1").workers == 1

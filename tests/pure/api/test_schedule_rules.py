@@ -5,6 +5,7 @@ import math
 import pytest
 
 from coord._consensus.wire.timetable import Timetable
+from coord._features.jobs.order import Place
 from coord._features.jobs.plan import (
     RENEW_SECONDS,
     Jitter,
@@ -90,13 +91,21 @@ def test_a_run_may_start_within_grace_and_before_the_next_due_time(grace, last):
 
 
 @pytest.mark.parametrize(
-    ("when", "grace", "jitter", "step"),
-    [(HOUR, None, 0, 1), ("* * * * *", None, 0, 1), (1, None, 0, 0.5), (HOUR, 0.1, 0, 0.05), (2, None, 1.5, 0.25)],
+    ("when", "grace", "delays"),
+    [
+        (HOUR, None, [0, 1, 3, 9, 1800]),
+        ("* * * * *", None, [0, 1, 3, 9, 30]),
+        (HOUR, 8, [0, 1, 3, 4, 4]),
+        (1, None, [0, 0.5, 0.5, 0.5, 0.5]),
+        (HOUR, 0.1, [0, 0, 0, 0, 0]),
+    ],
 )
-def test_backups_wait_longer_and_longer_and_the_first_fits_into_the_period_and_grace(when, grace, jitter, step):
-    plan = Key(Timetable(when, "UTC")).worker(grace, jitter)
-    assert [plan.delay(rank) for rank in range(4)] == pytest.approx([0, step, 3 * step, 9 * step])
-    assert math.isfinite(plan.delay(10_000))
+def test_backups_wait_longer_and_longer_and_all_fit_into_the_period_and_grace(when, grace, delays):
+    plan = SchedulePlan(Timetable(when, "UTC"), grace)
+    plan.start(T)
+    window = plan.window(T)
+    assert [Place(rank, 9002, 9000).delay(window) for rank in (0, 1, 2, 3, 8999)] == delays
+    assert delays[-1] < Place(9000, 9002, 9000).delay(window) < Place(9001, 9002, 9000).delay(window) < window
 
 
 def test_a_due_time_that_passed_during_a_run_follows_immediately():

@@ -11,6 +11,7 @@ import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.presence import value_of
 from coord._features.jobs.timer import TIMER
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -142,3 +143,24 @@ def test_a_restart_keeps_replacements_and_withdrawals(tmp_path):
         assert until(lambda: list(TIMER.get(caller)._entries)) == ["kept"]
     here.unschedule("kept")
     assert not caller.activities(served=True)
+
+
+def test_a_client_peeks_at_several_keys_with_one_query_unless_their_range_is_large(tmp_path, monkeypatch):
+    def peek(*keys):
+        found = []
+        queries.clear()
+        view.peek(keys, lambda records: found.extend((key, value_of(record)) for key, record in records.items()))
+        until(lambda: len(found) == len(keys))
+        return dict(found)
+
+    with coord.open(data_dir=tmp_path, mode="thread") as here:
+        for number in range(9):
+            here.config[f"k/{number}"] = number
+        view = caller_of(here).view
+        send = view._peek
+        queries = []
+        monkeypatch.setattr(view, "_peek", lambda name, *rest: queries.append(name) or send(name, *rest))
+        assert peek("k/1", "k/2", "k/absent") == {"k/1": 1, "k/2": 2, "k/absent": None}
+        assert queries == ["range", "get"]
+        assert peek("k/1", "k/2") == {"k/1": 1, "k/2": 2}
+        assert queries == ["get", "get"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -65,6 +66,36 @@ def test_jobs_run_without_an_attribute_of_gunicorn(here, monkeypatch, missing):
     ran = declare(here)
     wsgi.serve(here)
     until(lambda: len(ran) == 3)
+
+
+def test_a_worker_past_max_requests_continues_its_other_schedules_during_a_long_run(here, monkeypatch):
+    worker = SimpleNamespace(pid=os.getpid(), booted=True, alive=True, nr=0, max_requests=9, log=None)
+    monkeypatch.setattr(gunicorn, "_recycled_worker", lambda: worker)
+    ticks = []
+    here.schedule("tick", 1)(lambda: ticks.append(worker.nr))
+    with gunicorn.recycling_postponed(0):
+        try:
+            worker.nr = 9
+            here.start()
+            until(lambda: len(ticks) >= 2)
+        finally:
+            worker.nr = 0  # otherwise this process would get SIGTERM
+
+
+def test_overlapping_runs_do_not_postpone_recycling_forever(monkeypatch):
+    worker = SimpleNamespace(alive=True, nr=0, max_requests=9)
+    clock = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr(gunicorn, "_recycled_worker", lambda: worker)
+    monkeypatch.setattr(gunicorn, "time", clock)
+    with ExitStack() as later:
+        with gunicorn.recycling_postponed(60):
+            worker.nr = 9
+            admitted = [later.enter_context(gunicorn.recycling_postponed(60))]
+        clock.monotonic = lambda: 59
+        admitted += [gunicorn.admits_run(1), gunicorn.admits_run(30)]
+        worker.alive = False
+        admitted.append(gunicorn.admits_run(1))
+    assert admitted == [True, True, False, False]
 
 
 def test_objects_without_their_attributes_are_tolerated(monkeypatch):

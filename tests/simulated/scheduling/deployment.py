@@ -91,7 +91,7 @@ class Deployment:
         """Return the workers that declare a schedule, the preferred one first. They must agree on that order."""
         self.group.run(0.5)
         callers = [caller for caller in map(caller_of, self.group.running) if name in DECLARED.get(caller)]
-        ranks = {TIMER.get(one)._roster.rank(DECLARED.get(one)[name].definition)[0]: one.name for one in callers}
+        ranks = {TIMER.get(one)._entries[name].place().rank: one.name for one in callers}
         return [ranks[rank] for rank in range(len(callers))]
 
     def dues(self, name="job"):

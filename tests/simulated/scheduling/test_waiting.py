@@ -19,6 +19,7 @@ from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock
 from scheduling.deployment import HOUR, MINUTE, Deployment
+from scheduling.preference import Scenario
 from scheduling.test_rules import NOON, fail, seconds
 from support.slow import slow
 
@@ -78,7 +79,7 @@ def test_the_preferred_worker_starts_at_the_due_time_and_backups_read_one_key(re
             (first, "read"): 5,
             (first, "lock"): 1,
             (first, "write"): 2,
-            **{(backup, "read"): 1 for backup in backups[:3]},  # after 1, 3 and 9 s
+            **{(backup, "read"): 1 for backup in backups},  # after 1, 3, 9 and 10 s
         }
 
 
@@ -150,7 +151,22 @@ def test_each_retry_prefers_the_next_worker(site):
     assert [run.worker for run in site.runs] == 2 * order
     assert all(5 <= later.began - earlier.began < 5.5 for earlier, later in pairwise(site.runs))
     site.run_until(NOON + 121)
-    assert site.runs[-1].worker == order[0] and lateness(site.runs[-1]) < PROMPT, "a new due time resets the order"
+    assert [run.worker for run in site.runs] == (5 * order)[: len(site.runs)], "also at a new due time"
+    assert lateness(site.runs[-1]) < PROMPT
+
+
+def test_a_worker_that_failed_is_preferred_again_only_after_a_success(site):
+    site.declare(10, on="ab", work=lambda run: len(site.runs) in (1, 3) and fail(run))
+    first, second = site.order()
+    site.run_until(NOON + 55)
+    assert [run.worker for run in site.runs] == [first, second, second, first, first]
+    assert max(map(lateness, site.runs)) < PROMPT
+    assert sorted(len(value) for _, value in site.group.leader().config.items("coord/serving/")) == [1, 2]
+
+
+@pytest.mark.parametrize("seed", [0, 2, 3, 7, 8, *slow(*range(9, 60))])
+def test_the_preference_costs_no_run(seed):
+    Scenario(seed).run()
 
 
 def test_a_retry_without_a_delay_prefers_another_worker_and_is_not_a_busy_loop(site):

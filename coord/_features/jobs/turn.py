@@ -218,11 +218,14 @@ class Turn:
         wait = self._wait
         if finding.wait is None:
             wait.backoff = min(max(2 * wait.backoff, _BACKOFF_SECONDS), _BACKOFF_SECONDS_MAX)
-            # Another worker's retry delay may end while the run can still start.
-            latest = last_call(self.plan.window(now)) if finding.tries else 0.0
-            return min(wait.backoff - seconds, latest or math.inf)
+            pause = wait.backoff - seconds
+            return self._within_window(pause, now) if finding.tries else pause
         wait.backoff = 0.0
         if finding.has_failed and check.trigger is None:
             # With `retry=0`, the workers would otherwise pass a failing job around in a busy loop.
-            return _BACKOFF_SECONDS if self.place().workers == 1 else 2 * _BACKOFF_SECONDS
+            return self._within_window(_BACKOFF_SECONDS * min(self.place().workers, 2), now)
         return finding.wait
+
+    def _within_window(self, pause: float, now: float) -> float:
+        """Shorten a pause that could cost a retry, unless it is too late for a retry anyway."""
+        return min(pause, last_call(self.plan.window(now)) or math.inf)

@@ -90,8 +90,6 @@ class Scenario:
         assert runs, f"no worker started the run at {due - START:g} s in {self}"
         if not runs[-1].ended:
             delay = MINUTE if self.retry is None else self.retry
-            if self.faults[runs[-1].worker] != "broken":
-                delay = max(delay, 2)  # it may be the only working worker, and it pauses after its own failure
             left = self._window(due)[1] - (runs[-1].began + delay + _EXPIRY_SECONDS)
             assert left <= 0, f"no worker retried the run at {due - START:g} s, with {left:.1f} s left, in {self}"
 

@@ -286,8 +286,8 @@ def with_labels(sample: Sample, table: Table, now: float) -> dict[Key, float]:
                 numbers.update({(key[0], label, *key[1:]): 0 for key in (*counts, total) if key is not None})
         if kind != ELECTION or now - used < _RETIRED_SECONDS:
             numbers.update({(family, label): 0 for family in _ZERO_GAUGES[kind]})
-        if ("coord_raft_has_leader",) not in sample.gauges:
-            numbers.pop(("coord_election_has_leader", label), None)  # only a member knows it
+        if ("coord_sessions",) not in sample.gauges:
+            numbers.pop(("coord_election_has_leader", label), None)  # it needs a copy of the replicated state
     labels = {id: label for (_, label), (id, _) in table.items()}
     for key, value in chain(sample.counters.items(), sample.gauges.items()):
         family = FAMILIES.get(key[0])

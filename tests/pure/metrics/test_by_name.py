@@ -26,7 +26,7 @@ class Node:
         self.ledger = PerNameTotals(self, self.store)
 
     def scrape(self, holds=(), waiting=(), declared=(), **more):
-        reading = MetricsReading(Sample({}, {("coord_raft_has_leader",): 1}), holds, waiting, declared, **more)
+        reading = MetricsReading(Sample({}, {("coord_sessions",): 1}), holds, waiting, declared, **more)
         self.ledger.update(reading)
         return with_labels(self.ledger.sample(reading), self.ledger.table, self.now)
 

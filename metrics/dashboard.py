@@ -5,6 +5,7 @@ The panels are plain data, from which `render` builds the JSON. `tests/real/moni
 
 from __future__ import annotations
 
+import itertools
 import json
 from typing import Any, NamedTuple
 
@@ -217,7 +218,7 @@ _SHARD_ITEMS = tuple(
 _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
 _STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
 
-ROWS: dict[str, tuple[Panel, ...]] = {
+_COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
     "Jobs, elections and locks": (
         _JOBS,
         _ELECTIONS,
@@ -243,6 +244,18 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             description="Number of items assigned to the node's processes, including initial assignments.",
         ),
     ),
+    "Locks by node, writes, sessions and keys": (
+        Panel("Locks and leaderships held", _gauge("coord_locks_held")),
+        Panel("Lock wait time", _quantiles("coord_lock_wait_seconds"), "s"),
+        Panel("Lock hold time", _quantiles("coord_lock_hold_seconds"), "s"),
+        Panel("Writes", _rate("coord_raft_proposals_total", "result"), "ops", width=6),
+        Panel("Pending writes", _gauge("coord_raft_proposals_pending"), width=6),
+        Panel("Sessions", _group_gauge("coord_sessions"), width=6),
+        Panel("Config keys", _group_gauge("coord_config_keys"), width=6),
+    ),
+}
+#: These rows are collapsed, because a group on PostgreSQL or etcd has no members.
+_MEMBER_ROWS: dict[str, tuple[Panel, ...]] = {
     "Raft health": (
         _stat("Raft leader", _BY_NODE, f"{per_node(f'coord_raft_is_leader{{{_GROUP}}}')} == 1"),
         _stat("Members running", _BY_GROUP, f"sum by (group) ({_MEMBER_ROLES})"),
@@ -267,12 +280,11 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             width=6,
         ),
     ),
-    "Throughput and latency": (
-        Panel("Writes", _rate("coord_raft_proposals_total", "result"), "ops"),
-        Panel("Commit latency", _quantiles("coord_raft_commit_seconds"), "s"),
-        Panel("Pending writes", _gauge("coord_raft_proposals_pending")),
-        Panel("Background loop lag", _quantiles("coord_loop_lag_seconds"), "s", width=12),
-        Panel("Background loop utilization", _rate("coord_loop_busy_seconds_total"), "percentunit", width=12),
+    "Member load and latency": (
+        Panel("Commit latency", _quantiles("coord_raft_commit_seconds"), "s", width=6),
+        Panel("Background loop lag", _quantiles("coord_loop_lag_seconds"), "s", width=6),
+        Panel("Background loop utilization", _rate("coord_loop_busy_seconds_total"), "percentunit", width=6),
+        Panel("Clients", _gauge("coord_clients"), width=6),
     ),
     "Replication": (
         Panel("Entries behind, by peer", _gauge("coord_peer_lag_entries", "peer")),
@@ -295,14 +307,6 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "ops",
         ),
     ),
-    "Locks by node, sessions and keys": (
-        Panel("Locks and leaderships held", _gauge("coord_locks_held")),
-        Panel("Lock wait time", _quantiles("coord_lock_wait_seconds"), "s"),
-        Panel("Lock hold time", _quantiles("coord_lock_hold_seconds"), "s"),
-        Panel("Sessions", _group_gauge("coord_sessions")),
-        Panel("Clients", _gauge("coord_clients")),
-        Panel("Config keys", _group_gauge("coord_config_keys")),
-    ),
     "Elastic groups": (
         Panel("Voters, learners and spares", _HOSTS),
         _bars("Role changes", f"{_BY_GROUP} to {{{{role}}}}", f"sum by (group, role) ({_ROLE_CHANGES})"),
@@ -317,6 +321,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Snapshots", _rate("coord_snapshots_total", "result"), "ops", width=6),
     ),
 }
+ROWS = _COMMON_ROWS | _MEMBER_ROWS
 _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 _HEIGHT = {"stat": 4, "timeseries": 7, "bars": 7, "table": 8}
 
@@ -324,18 +329,23 @@ _HEIGHT = {"stat": 4, "timeseries": 7, "bars": 7, "table": 8}
 def render() -> str:
     """Return the dashboard as JSON for Grafana to import."""
     panels: list[dict[str, Any]] = []
+    ids = itertools.count(1)
     y = 0
     for title, row in ROWS.items():
+        collapsed = title in _MEMBER_ROWS
         position = {"x": 0, "y": y, "w": 24, "h": 1}
-        panels.append({"id": len(panels) + 1, "type": "row", "title": title, "gridPos": position, "collapsed": False})
+        header = {"id": next(ids), "type": "row", "title": title, "gridPos": position, "collapsed": collapsed}
+        content = []
         x, y, bottom = 0, y + 1, y + 1
         for panel in row:
             if x + panel.width > 24:
                 x, y = 0, bottom
             position = {"x": x, "y": y, "w": panel.width, "h": _HEIGHT[panel.kind]}
-            panels.append({"id": len(panels) + 1, "gridPos": position, **_panel(panel)})
+            content.append({"id": next(ids), "gridPos": position, **_panel(panel)})
             x, bottom = x + panel.width, max(bottom, y + position["h"])
         y = bottom
+        # Grafana expects the panels inside a collapsed row, but after an expanded row.
+        panels += [{**header, "panels": content}] if collapsed else [header, *content]
     dashboard = {
         "title": "coord",
         "uid": "coord",

@@ -13,7 +13,8 @@ from dashboard.ledger import ZERO, show
 from monitoring.prometheus import Prometheus
 
 DASHBOARD = json.loads(render())
-PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
+ITEMS = [item for outer in DASHBOARD["panels"] for item in (outer, *outer.get("panels", ()))]
+PANELS = [panel for panel in ITEMS if panel["type"] != "row"]
 _VARIABLE = re.compile(r"\$\{(\w+)(?::\w+)?\}|\$(\w+)")
 
 

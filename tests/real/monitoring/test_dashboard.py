@@ -10,15 +10,18 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._client.counters import Counters
 from coord.cli.main import main
 from coord.metrics.dashboard import ROWS, render
+from coord.metrics.families import FAMILIES, client_sample
 from monitoring.prometheus import PROGRAM, Prometheus, ScrapedGroup
 from monitoring.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
 from support.ports import free_addresses
 from support.waiting import until
 
 DASHBOARD = json.loads(render())
-PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
+ITEMS = [item for outer in DASHBOARD["panels"] for item in (outer, *outer.get("panels", ()))]
+PANELS = [panel for panel in ITEMS if panel["type"] != "row"]
 QUERIES = {
     (panel.title, query.legend): query.expression for row in ROWS.values() for panel in row for query in panel.queries
 }
@@ -44,13 +47,22 @@ def named(name, value):
 
 
 def test_panels_do_not_overlap() -> None:
-    places = [(p["gridPos"], p["title"]) for p in DASHBOARD["panels"]]
-    assert len({panel["id"] for panel in DASHBOARD["panels"]}) == len(places)
+    places = [(p["gridPos"], p["title"]) for p in ITEMS]
+    assert len({panel["id"] for panel in ITEMS}) == len(places)
     for (one, title), (other, another) in combinations(places, 2):
         beside = one["x"] + one["w"] <= other["x"] or other["x"] + other["w"] <= one["x"]
         below = one["y"] + one["h"] <= other["y"] or other["y"] + other["h"] <= one["y"]
         assert beside or below, (title, another)
     assert all(place["x"] + place["w"] <= 24 for place, _ in places)
+
+
+def test_panels_that_need_members_are_in_collapsed_rows():
+    client = client_sample(Counters(metric_values={"pending": 0, "locks_held": 0}))
+    on_postgresql = {key[0] for key in client.counters | client.gauges}
+    on_postgresql |= {name for name, family in FAMILIES.items() if family.kind or name.startswith("coord_shards_")}
+    on_postgresql |= {"coord_raft_has_leader", "coord_sessions", "coord_config_keys"}
+    visible = json.dumps([item for item in DASHBOARD["panels"] if not item.get("collapsed")])
+    assert set(re.findall(r"(coord_\w+?)(?:_total|_sum|_count|_bucket)?\b", visible)) - on_postgresql == set()
 
 
 def test_the_command_prints_the_dashboard(capsys: pytest.CaptureFixture[str]) -> None:

@@ -84,7 +84,7 @@ def from_env(
     keys: replaced by COORD_SECRET or COORD_KEY. Ignored if COORD_ENDPOINTS selects etcd or PostgreSQL.
     options: COORD_OPTIONS replaces only the fields that it names.
     metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
-        to connect serves its own metrics there, and another process takes over when that one exits.
+        to connect serves the metrics of all, and another process takes over when that one exits.
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.

@@ -21,6 +21,7 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
 from coord.metrics.families import FAMILIES, Family, Key
+from coord.metrics.siblings import SiblingSource
 
 #: The default registry of prometheus_client, which applications with metrics of their own already serve.
 GLOBAL = REGISTRY
@@ -89,6 +90,9 @@ class NodeCollector(Collector):
         # Two series with the same name and labels would invalidate the whole page, with the application's own metrics.
         # So only the newest node of a name is shown, and a node that cannot be read is counted as an error.
         newest = {(source.group, source.name): source for source in self._sources}
+        for source in self._sources:
+            if isinstance(source, SiblingSource):
+                newest.update({(one.group, one.name): one for one in source.siblings() if one.name != source.name})
         numbers: dict[str, dict[Key, float]] = defaultdict(dict)
         for (group, name), source in newest.items():
             try:

@@ -29,6 +29,8 @@ _log = Log("coord.host")
 
 #: Held during imports so that forks wait for them. A child could never finish importing a partially imported module.
 _importing = forks.ForkGuard()
+#: Held during writes to `PROMETHEUS_MULTIPROC_DIR`, where coordinators with the same name share their files.
+_mirroring = forks.ForkGuard()
 
 
 def parse_metrics_address(metrics: int | str | None) -> Address | None:
@@ -94,21 +96,27 @@ def expose(
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
     retries: a list of functions that run periodically. If it is given and the address is in use, a function is added
-        that starts the server when the address is free.
+        that starts the server when the address is free. The processes that share the address export each other's
+        metrics.
     """
     if not load(registry, address):
         return _nothing
-    from coord.metrics import collector, multiprocess
+    from coord.metrics import collector, multiprocess, siblings
 
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
-    collector.register(source, chosen)
+    sibling = None
+    if address is not None and address.port and retries is not None:
+        sibling = siblings.SiblingSource(source.group, source.name, source.read, address.text)
+    collector.register(sibling or source, chosen)
     shared = None
     if mirror and collector.is_multiprocess():
-        shared = multiprocess.MultiprocessWriter(source, forks.ForkGuard())
+        shared = multiprocess.MultiprocessWriter(source, _mirroring)
 
     def unexport() -> None:
-        collector.unregister(source, chosen)
+        collector.unregister(sibling or source, chosen)
+        if sibling is not None:
+            sibling.close()
         if shared is not None:
             shared.close()
 
@@ -117,6 +125,8 @@ def expose(
     try:
         if retries is None:
             return _serve(address, health, chosen, unexport)
+        if sibling is not None:
+            sibling.start()
         port = _SharedPort(address, health, chosen, unexport)
         retries.append(port.retry)
         return port.close

@@ -2,34 +2,33 @@
 
 In that mode prometheus_client does not call collectors. Each process keeps its metrics in files, and the process that
 serves the scrape aggregates them. The collector's metrics are therefore written to files once a second. The writes run
-on a separate thread, because they need a lock that all of the application's metrics share. With `coord.open`, the
-process that runs the member writes the metrics of all workers.
+on a separate thread, because the disk may stall. With `coord.open`, the process that runs the member
+writes the metrics of all workers.
 """
 
 from __future__ import annotations
 
-import glob
 import logging
 import os
 import threading
-import time
 from collections.abc import Iterator
-from functools import cache
-from typing import Any
+from functools import lru_cache
 
-from prometheus_client import values
 from prometheus_client.metrics_core import Metric
+from prometheus_client.mmap_dict import mmap_key
 from prometheus_client.multiprocess import MultiProcessCollector
 
+from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord.metrics.collector import MetricsSource, NodeCollector
+from coord.metrics.multiprocess_files import COUNTER_TYPES, NodeFiles, matching, remove_expired
 from coord.metrics.shared import SharedSource
 
 logger = logging.getLogger("coord.metrics")
 
 _INTERVAL_SECONDS = 1.0
-#: If several processes have run this node, use the latest one's gauges, unless `mark_process_dead` was called for it.
-_NEWEST = "livemostrecent"
+#: Seconds between searches for the files of dead processes.
+_EXPIRY_INTERVAL_SECONDS = 3.0
 
 _Key = tuple[str, frozenset[tuple[str, object]]]
 
@@ -41,8 +40,8 @@ class MultiprocessWriter:
         self._collector = NodeCollector()
         self._collector.add(source)
         self._source, self._guard = source, guard
-        #: The gauges that were written last.
-        self._shown: set[Any] = set()
+        self._files = NodeFiles(source.group, source.name)
+        self._expire_at = clock()
         #: The part of each counter that is already in the files, by `_key`. A `SharedSource` does not start at zero,
         #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
@@ -52,7 +51,7 @@ class MultiprocessWriter:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop updating the files. The counts remain, as they do when a process exits. Blocks for at most a second."""
+        """Write the final counts, and remove the gauges. Blocks for at most a second."""
         self._stopping.set()
         self._thread.join(_INTERVAL_SECONDS)
 
@@ -75,25 +74,29 @@ class MultiprocessWriter:
             logger.debug("Could not write metrics to PROMETHEUS_MULTIPROC_DIR.", exc_info=True)
 
     def _write_all(self) -> None:
-        now, gauges = time.time(), set()
+        if clock() >= self._expire_at:
+            self._expire_at = clock() + _EXPIRY_INTERVAL_SECONDS
+            remove_expired()
         if self._counted is None:
             self._counted = _in_files()
-        for family in self._collector.collect():
-            for name, labels, number in _samples(family):
-                value = _value(
-                    family.type, family.name, name, tuple(labels), tuple(labels.values()), family.documentation
-                )
-                if family.type == "gauge":
-                    value.set(number, timestamp=now)
-                    gauges.add(value)
-                else:
-                    key = _key(name, labels)
-                    value.inc(max(0.0, number - self._counted.get(key, 0.0)))
+        families = list(self._collector.collect())
+        for kind in COUNTER_TYPES:
+            with self._files.counters(kind) as file:
+                for file_key, key, number in _series(families, kind):
+                    stored = file.read_value(file_key)[0]  # adds a missing series
+                    if (added := number - self._counted.get(key, 0.0)) > 0:
+                        file.write_value(file_key, stored + added, 0.0)
                     self._counted[key] = number
-        # A gauge cannot be removed from a file, so it is set to NaN.
-        for value in self._shown - gauges:
-            value.set(float("nan"), timestamp=now)
-        self._shown = gauges
+        self._files.set_gauges({file_key: number for file_key, _, number in _series(families, "gauge")})
+
+
+def _series(families: list[Metric], kind: str) -> Iterator[tuple[str, _Key, float]]:
+    """Yield the key in the files, the `_key` and the value of each series of the type `kind`."""
+    for family in families:
+        if family.type == kind:
+            for name, labels, number in _samples(family):
+                file_key = _file_key(family.name, name, tuple(labels), tuple(labels.values()), family.documentation)
+                yield file_key, _key(name, labels), number
 
 
 def _key(name: str, labels: dict[str, str]) -> _Key:
@@ -103,9 +106,7 @@ def _key(name: str, labels: dict[str, str]) -> _Key:
 
 def _in_files() -> dict[_Key, float]:
     """Return the sums of coord's counters in the files of all processes."""
-    directory = os.environ.get("PROMETHEUS_MULTIPROC_DIR") or os.environ["prometheus_multiproc_dir"]  # noqa: SIM112
-    stem = glob.escape(directory)
-    files = [file for kind in ("counter", "histogram", "summary") for file in glob.glob(f"{stem}/{kind}_*.db")]
+    files = [file for kind in COUNTER_TYPES for file in matching(f"{kind}_*.db")]
     families = MultiProcessCollector.merge(files, accumulate=False)  # type: ignore[no-untyped-call]
     samples = (sample for family in families if family.name.startswith("coord_") for sample in family.samples)
     return {_key(sample.name, sample.labels): sample.value for sample in samples}
@@ -123,7 +124,6 @@ def _samples(family: Metric) -> Iterator[tuple[str, dict[str, str], float]]:
             yield sample.name, sample.labels, sample.value
 
 
-@cache
-def _value(kind: str, family: str, name: str, labels: tuple[str, ...], chosen: tuple[str, ...], text: str) -> Any:
-    """Return the value object for a series. Cached, because prometheus_client keeps every such object forever."""
-    return values.ValueClass(kind, family, name, labels, chosen, text, multiprocess_mode=_NEWEST)
+@lru_cache(maxsize=4096)
+def _file_key(family: str, name: str, labels: tuple[str, ...], chosen: tuple[str, ...], text: str) -> str:
+    return mmap_key(family, name, list(labels), list(chosen), text)

@@ -64,7 +64,7 @@ def test_the_aggregated_page_includes_a_node(tmp_path: Path) -> None:
             print(file=worker.stdin, flush=True)
             assert worker.stdout.readline() == "stopped\n"
             found = page()
-            assert found["coord_up"] != found["coord_up"], "the gauge of a stopped node is NaN"
+            assert "coord_up" not in found
             assert found["coord_raft_entries_applied_total"] >= 20, "counters remain"
         finally:
             worker.kill()

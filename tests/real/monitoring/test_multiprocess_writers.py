@@ -65,15 +65,15 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
         import threading, coord
         from coord.metrics import multiprocess
         multiprocess._INTERVAL_SECONDS = 0.02
-        value_of, failures = multiprocess._value, threading.Semaphore(0)
+        value_of, failures = multiprocess._file_key, threading.Semaphore(0)
 
-        def fail_late(kind, family, *rest):
-            if family == "coord_named_lock_losses":  # it follows the count of holds
+        def fail_late(family, *rest):
+            if family == "coord_up":  # gauges follow the count of holds
                 failures.release()
                 raise OSError("No space left on device")
-            return value_of(kind, family, *rest)
+            return value_of(family, *rest)
 
-        multiprocess._value = fail_late
+        multiprocess._file_key = fail_late
         with coord.Node("a") as here:
             with here.lock("x"):
                 pass

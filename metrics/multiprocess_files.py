@@ -1,0 +1,106 @@
+"""The files that coord keeps in `PROMETHEUS_MULTIPROC_DIR`, and their expiry.
+
+The files are separate from the application's, so they can be removed without affecting its metrics. They are not
+written through prometheus_client's value objects, because those cannot be removed, and reappear as zeros in each forked
+child. Expiry depends on modification times instead of process ids, so it covers paused processes and other containers.
+"""
+
+from __future__ import annotations
+
+import glob
+import hashlib
+import os
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from prometheus_client.mmap_dict import MmapedDict
+
+from coord.metrics.siblings import STALE_SECONDS
+
+COUNTER_TYPES = ("counter", "histogram", "summary")
+#: If several processes run one node, a scrape uses the latest gauges. It tolerates the removal of a "live" file.
+_GAUGES = "gauge_livemostrecent"
+#: Seconds for which the counters of a dead process remain, so that Prometheus scrapes their final values.
+_RETENTION_SECONDS = 600.0
+
+
+def directory() -> Path:
+    return Path(os.environ.get("PROMETHEUS_MULTIPROC_DIR") or os.environ["prometheus_multiproc_dir"])  # noqa: SIM112
+
+
+def matching(pattern: str) -> list[str]:
+    return glob.glob(f"{glob.escape(str(directory()))}/{pattern}")
+
+
+class NodeFiles:
+    """The files of one node in this process. All methods may raise OSError."""
+
+    def __init__(self, group: str, name: str) -> None:
+        digest = hashlib.sha256(repr((group, name)).encode()).hexdigest()[:16]
+        self._id = f"coord-{digest}-{os.getpid()}"
+        # Later processes continue the counters of a node with a stable name, so those counters never expire.
+        self._ends_with_process = name.endswith(f"-{os.getpid()}")
+
+    def counters(self, kind: str) -> closing[Any]:
+        """Open the file for one of `COUNTER_TYPES`."""
+        if self._ends_with_process:
+            (directory() / f"{self._id}.alive").touch()
+        return _open(_path(kind, self._id))
+
+    def set_gauges(self, gauges: Mapping[str, float]) -> None:
+        """Replace all gauges, and postpone their expiry."""
+        path = _path(_GAUGES, self._id)
+        if not gauges:
+            path.unlink(missing_ok=True)
+            return
+        now = time.time()
+        with _open(path) if _keys_in(path) == gauges.keys() else _replacement(path) as file:
+            for key, number in gauges.items():
+                file.write_value(key, number, now)
+        os.utime(path)
+
+
+def remove_expired() -> None:
+    """Remove the series of processes that have stopped updating their files. Skip files that cannot be changed."""
+    now = time.time()
+    for path in map(Path, matching(f"{_GAUGES}_coord-*.db")):
+        with suppress(OSError):
+            if now - path.stat().st_mtime > STALE_SECONDS:
+                path.unlink()
+    for marker in map(Path, matching("coord-*.alive")):
+        with suppress(OSError):
+            if now - marker.stat().st_mtime > _RETENTION_SECONDS:
+                for kind in COUNTER_TYPES:
+                    # Leave an empty file, because a concurrent scrape fails if a counter file disappears.
+                    with _replacement(_path(kind, marker.stem)):
+                        pass
+                marker.unlink()
+
+
+def _path(kind: str, id: str) -> Path:
+    return directory() / f"{kind}_{id}.db"
+
+
+def _open(path: Path, *, read_only: bool = False) -> closing[Any]:
+    return closing(MmapedDict(str(path), read_only))  # type: ignore[no-untyped-call]
+
+
+def _keys_in(path: Path) -> set[str]:
+    with suppress(FileNotFoundError), _open(path, read_only=True) as file:
+        return {key for key, *_ in file.read_all_values()}
+    return set()
+
+
+@contextmanager
+def _replacement(path: Path) -> Iterator[Any]:
+    """Yield an empty file, which then replaces `path` atomically."""
+    temporary = path.with_suffix(f".{os.urandom(8).hex()}.tmp")
+    try:
+        with _open(temporary) as file:
+            yield file
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)

@@ -1,0 +1,130 @@
+"""Shares metrics between siblings, which are the client processes on a machine that have the same metrics port.
+
+Only one sibling can listen on the port, but the alerts need the leaderships and hook errors of all. Clients have
+no data directory, so each one copies its metrics to a file in a temporary directory that is named after the port.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import socket
+import stat
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgpack
+
+from coord._platform.logs import Log
+from coord.metrics.families import Key
+
+_log = Log("coord.metrics")
+
+_INTERVAL_SECONDS = 1.0
+#: A process that has not updated its metrics for this many seconds is dead or paused, so they are no longer exported.
+STALE_SECONDS = 10.0
+
+
+class Sibling(NamedTuple):
+    """Implements `coord.metrics.collector.MetricsSource` for the file of another process."""
+
+    group: str
+    name: str
+    numbers: Mapping[Key, float]
+
+    def read(self) -> Mapping[Key, float]:
+        return self.numbers
+
+
+class SiblingSource:
+    """Implements `MetricsSource` for this process, and copies its metrics to a file from `start` until `close`."""
+
+    def __init__(self, group: str, name: str, read: Callable[[], Mapping[Key, float]], address: str) -> None:
+        self.group = group
+        self.name = name
+        self.read = read
+        # Containers with separate ports may share their temporary directory.
+        identity = repr((os.geteuid(), socket.gethostname(), address))
+        self._directory_name = f"coord-metrics-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"
+        self._file_name = os.urandom(8).hex()
+        self._written = b""
+        self._pid = os.getpid()
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="coord-metrics", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        """Remove this process's file. Blocks for at most a second."""
+        self._stopping.set()
+        if self._thread.is_alive():
+            self._thread.join(_INTERVAL_SECONDS)
+
+    def siblings(self) -> list[Sibling]:
+        """Return the metrics of the other live processes."""
+        found = []
+        with suppress(OSError):  # the thread logs the problem
+            for path in self._directory().iterdir() if os.getpid() == self._pid else ():
+                with suppress(OSError, ValueError, TypeError):  # just removed, or damaged
+                    if path.name != self._file_name and not path.suffix and not _is_stale(path):
+                        group, name, numbers = msgpack.unpackb(path.read_bytes(), use_list=False, strict_map_key=False)
+                        found.append(Sibling(group, name, numbers))
+        return found
+
+    def _directory(self, *, create: bool = False) -> Path:
+        path = Path(tempfile.gettempdir(), self._directory_name)
+        if create:
+            path.mkdir(0o700, exist_ok=True)
+        found = path.lstat()
+        # The name is predictable, so another user could have created the directory.
+        if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o077:
+            raise PermissionError(f"{path} is not a private directory of this user")
+        return path
+
+    def _run(self) -> None:
+        failures = 0
+        while not self._stopping.is_set():
+            try:
+                self._write()
+                failures = 0
+            except Exception as error:
+                failures += 1
+                if failures == 2:  # one write may fail because an exiting sibling removes the empty directory
+                    _log.warning(
+                        "Cannot share metrics with the other workers: %s. The metrics port shows only one worker, so "
+                        "alerts may be wrong. Set TMPDIR to a writable directory.",
+                        error,
+                    )
+            self._stopping.wait(_INTERVAL_SECONDS)
+            if os.getpid() != self._pid:
+                return  # under gevent the thread is a greenlet, which continues in a forked child
+        with suppress(OSError):
+            (self._directory() / self._file_name).unlink()
+            self._directory().rmdir()
+
+    def _write(self) -> None:
+        path = self._directory(create=True) / self._file_name
+        content = msgpack.packb((self.group, self.name, self.read()))
+        if not path.exists():
+            # Dead processes accumulate only as new ones start.
+            for other in path.parent.iterdir():
+                with suppress(FileNotFoundError):
+                    if _is_stale(other):
+                        other.unlink()
+        elif content == self._written:
+            os.utime(path)
+            return
+        temporary = path.with_suffix(".tmp")
+        temporary.write_bytes(content)
+        temporary.replace(path)
+        self._written = content
+
+
+def _is_stale(path: Path) -> bool:
+    return time.time() - path.stat().st_mtime > STALE_SECONDS

@@ -1,0 +1,117 @@
+"""A scrape of a machine's clients shows every live worker, and no dead or paused worker."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+import urllib.request
+from contextlib import ExitStack, suppress
+
+import pytest
+from prometheus_client import CollectorRegistry
+from prometheus_client.multiprocess import MultiProcessCollector
+
+import coord
+from monitoring.exposition import Page
+from support.node_group import STEADY
+from support.ports import free_port
+from support.waiting import MAX_WAIT, until
+
+WORKER = """
+import os, sys, coord, prometheus_client
+own = prometheus_client.Gauge("own", "Of the application.", multiprocess_mode="livemostrecent")
+with coord.from_env(name="w") as here:
+    here.config["started"] = True
+    print(flush=True)
+    for line in sys.stdin:
+        if not (child := os.fork()):
+            own.set(7)
+            os._exit(0)
+        os.waitpid(child, 0)
+        print(flush=True)
+"""
+
+
+@pytest.fixture
+def address():
+    address = f"tcp://127.0.0.1:{free_port()}"
+    with coord.Node("m", bind=address, peers={"m": address}, options=STEADY, registry=None):
+        yield address
+
+
+@pytest.fixture
+def start(address):
+    def start(**variables):
+        environment = {**os.environ, "COORD_ENDPOINTS": address, **variables}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        worker = stack.enter_context(subprocess.Popen([sys.executable, "-c", WORKER], env=environment, **pipes))
+        stack.callback(worker.kill)
+        assert worker.stdout.readline()
+        return worker
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture(params=["SIGKILL", pytest.param("SIGSTOP", marks=pytest.mark.slow)])
+def halt(request):
+    def halt(worker):
+        worker.send_signal(signal.Signals[request.param])
+        os.waitid(os.P_PID, worker.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
+
+    return halt
+
+
+def age(paths, seconds):
+    for path in paths:
+        with suppress(FileNotFoundError):
+            os.utime(path, (time.time() - seconds,) * 2)
+
+
+def names(*workers):
+    return {f"w-{worker.pid}" for worker in workers}
+
+
+def test_multiprocess_files_lose_the_gauges_and_then_the_counters_of_a_dead_worker(start, halt, tmp_path):
+    def nodes(metric):
+        samples = (sample for family in registry.collect() for sample in family.samples)
+        return {sample.labels["node"] for sample in samples if sample.name == metric}
+
+    registry = CollectorRegistry()
+    MultiProcessCollector(registry, str(tmp_path))
+    survivor, victim = (start(PROMETHEUS_MULTIPROC_DIR=str(tmp_path)) for _ in range(2))
+    until(lambda: nodes("coord_up") == names(survivor, victim), "both workers report", interval=0.1)
+    print("fork a child, which must not copy the series", file=victim.stdin, flush=True)
+    assert victim.stdout.readline()
+    halt(victim)
+    age(tmp_path.glob(f"*-{victim.pid}.*"), 60)
+    until(lambda: nodes("coord_up") == names(survivor), "the gauges expire", interval=0.1)
+    assert nodes("coord_hook_errors_total") == names(survivor, victim)
+    age(tmp_path.iterdir(), 3600)
+    until(lambda: nodes("coord_hook_errors_total") == names(survivor), "the counters expire", interval=0.1)
+    assert registry.get_sample_value("own") == 7
+    if victim.poll() is None:
+        victim.send_signal(signal.SIGCONT)
+        until(lambda: nodes("coord_up") == names(survivor, victim), "the worker reports again", interval=0.1)
+
+
+def test_the_port_shows_all_live_workers(start, halt, tmp_path):
+    def nodes():
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=MAX_WAIT) as response:
+            return Page(response.read().decode(), f"w-{victim.pid}").nodes
+
+    port = free_port()
+    listener, victim = (start(COORD_METRICS=str(port), TMPDIR=str(tmp_path)) for _ in range(2))
+    until(lambda: nodes() == names(listener, victim), "both workers report", interval=0.1)
+    halt(victim)
+    age(tmp_path.glob("*/*"), 60)
+    until(lambda: nodes() == names(listener), "the series expire", interval=0.1)
+
+
+@pytest.mark.slow
+def test_a_worker_warns_if_the_shared_directory_is_not_private(address, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with coord.from_env(endpoints=address, metrics=free_port(), registry=None):
+        until(lambda: next(tmp_path.glob("coord-metrics-*"), None), "the directory exists").chmod(0o777)
+        until(lambda: "is not a private directory" in caplog.text, "the warning")

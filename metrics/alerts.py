@@ -183,10 +183,20 @@ ALERTS = (
         "CoordNoLeader",
         CRITICAL,
         "1m",
-        "max by (group) (coord_raft_has_leader) == 0",
+        # A worker that has never connected reports nothing between its attempts, which must not restart the wait.
+        "max by (group) (coord_raft_has_leader) == 0 or max by (group) (max_over_time(coord_raft_has_leader[2m])) == 0",
         f"{_GROUP} has no Raft leader or cannot use its database, so it cannot accept writes or grant locks.",
-        "Check that a majority of the group's members are running and can reach each other. On PostgreSQL, the "
-        "workers' logs give the reason.",
+        "Check that a majority of the group's members are running and can reach each other. On PostgreSQL and "
+        "etcd, the workers' logs give the reason.",
+    ),
+    Alert(
+        "CoordMetricsAbsent",
+        CRITICAL,
+        "5m",
+        "max by (group) (last_over_time(coord_up[6h])) unless on (group) coord_up",
+        f"{_GROUP} has stopped reporting metrics, so its work may have stopped without any other alert.",
+        "Check that the application is running, that its workers can connect to the group, and that Prometheus can "
+        "scrape them. If the group was removed on purpose, silence this alert for 6 hours.",
     ),
     Alert(
         "CoordMemberNoLeader",

@@ -91,7 +91,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
     ("coord_raft_is_leader", "1 if this member is the leader.", lambda s: s.role == "leader"),
     (
         "coord_raft_has_leader",
-        "1 if this member has a leader. On PostgreSQL, 1 if the database is usable.",
+        "1 if this member has a leader. On PostgreSQL and etcd, 1 if the database is usable.",
         lambda s: s.leader is not None,
     ),
     ("coord_raft_quorum_ok", "1 if a quorum is reachable from this member.", lambda s: s.quorum_ok),

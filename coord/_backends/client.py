@@ -79,6 +79,8 @@ class ClientBackend:
     #: Unregisters the metrics.
     _unexpose: Callable[[], None] | None = None
 
+    _reader_class = ClientReader
+
     def __init__(
         self,
         coordinator: Coordinator,
@@ -211,7 +213,7 @@ class ClientBackend:
             loop.keep_alive = self._caller  # only `stop` takes it out of the registry
 
     def _make_reader(self, loop: Loop) -> WorkerReader:
-        reader = ClientReader(self._caller, loop)
+        reader = self._reader_class(self._caller, loop)
         loop.periodic_tasks.append(reader.load_job_records)
         return reader
 

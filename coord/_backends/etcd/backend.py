@@ -16,6 +16,7 @@ from coord._backends.etcd.layout import Layout
 from coord._backends.etcd.report import etcd_report
 from coord._backends.etcd.view import EtcdReader, EtcdView
 from coord._backends.etcd.workers import Wakeups
+from coord._backends.metric_readers import ClientReader
 from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._consensus.security.keys import Keys
@@ -26,11 +27,22 @@ from coord._features.coordinator import Coordinator
 from coord.errors import Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.default_registry import Registry
+from coord.metrics.families import Sample
 from coord.transports.base import Transport
+
+
+class _EtcdMetricsReader(ClientReader):
+    def _sample(self) -> Sample:
+        sample = super()._sample()
+        # The alerts use this gauge to detect an outage, and to suppress its symptoms.
+        sample.gauges["coord_raft_has_leader",] = cast(EtcdEngine, self._loop.engine).is_ready()
+        return sample
 
 
 class EtcdBackend(ClientBackend):
     """Implements `coord._features.backend.Backend` for a group that is stored in etcd."""
+
+    _reader_class = _EtcdMetricsReader
 
     def __init__(
         self,

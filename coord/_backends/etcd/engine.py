@@ -179,6 +179,10 @@ class EtcdEngine(EngineBase):
     def may_decide(self) -> bool:
         return self.failure is None and not self.gateway.all_failed
 
+    def is_ready(self) -> bool:
+        """Return whether etcd responds and has recently had a leader. Any thread may call this method."""
+        return self.may_decide() and self._loop.clock() - self.leader_confirmed_at < self.options.jeopardy
+
     def _end_parts(self, error: CoordError) -> None:
         self._writer.close()
         self._keepalive_lane.close()

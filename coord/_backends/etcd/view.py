@@ -232,7 +232,7 @@ class EtcdView(RefusingView):
         return None
 
     def is_ready(self) -> bool:
-        return self.engine.may_decide() and self.age() < self._caller.options.jeopardy
+        return self.engine.is_ready()
 
     def lacks_majority(self) -> bool:
         return False

@@ -67,7 +67,7 @@ def test_writes_and_transactions(entry, is_client, create, metrics, fork):
             "coord_up": 1,
             f"coord_raft_role{{role={role}}}": 1,
             "coord_config_keys": None if is_client and not entry.has_copy else 2,
-            "coord_raft_has_leader": None if is_client and not entry.has_copy else 1,
+            "coord_raft_has_leader": None if is_client and not entry.is_external else 1,
         }
     )
     assert page.nodes == {here.name if is_client else "c"}

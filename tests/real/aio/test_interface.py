@@ -18,7 +18,6 @@ OPERATORS = {f"__{name}__" for name in ["getitem", "setitem", "delitem", "contai
 MISSING = {
     "ConfigMap": {"put_async", "compare_and_set_async", "delete_async", *OPERATORS} - {"__iadd__", "__isub__"},
     "Counter": {"__iadd__", "__isub__"},
-    "Lock": {"do_not_call_in_templates"},  # only the synchronous lock is callable, for its hint
     "Party": {"__contains__", "__iter__", "__len__"},
     "Observation": {"__iter__"},
     "Watch": {"__iter__"},

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from coord._platform import setting_warnings, variables
 from coord._version import __version__
 from coord.cli.output import EXIT_CODES
 from coord.cli.parser import Parser
@@ -52,6 +53,18 @@ def build_parser(command: str = "") -> Parser:
     for add_parser in dict.fromkeys(map(_load, COMMANDS if needs_all else [command])):
         add_parser(subparsers)
     return parser
+
+
+def warnings_for(command: str, args: argparse.Namespace) -> list[str]:
+    """Return the warnings about the environment variables that `command` uses."""
+    if command == "worker":
+        return []  # the application's `from_env` reports them
+    warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
+    links = (*setting_warnings.LINKS, "config", "control", "join")
+    # Other commands only reach a running member, whose settings may come from the application's code.
+    if command in ("node", "once") and not any(getattr(args, name, None) or variables.text(name) for name in links):
+        warnings += setting_warnings.alone_by_accident({})
+    return warnings
 
 
 def _load(command: str) -> Callable[[Any], None]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import argparse
 import io
 import os
 import sys
 from collections.abc import Sequence
 
 from coord._backends.control.errors import FAILED, USAGE, CommandError, exit_code
-from coord._platform import setting_warnings, variables
 from coord._platform.platforms import check_platform
 from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.errors import CoordError
@@ -54,7 +52,8 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
 
 def _run(arguments: Sequence[str], application: str) -> int:
     check_platform()
-    from coord.cli.commands import build_parser  # the subcommands cannot be imported on an unsupported platform
+    # The subcommands cannot be imported on an unsupported platform.
+    from coord.cli.commands import build_parser, warnings_for
     from coord.cli.control import refuse_on_postgres, select_seeds_on_spare
 
     try:
@@ -66,7 +65,7 @@ def _run(arguments: Sequence[str], application: str) -> int:
             parser.error(f"{arguments[0]!r} must come after the command. Use 'coord COMMAND [options]'.")
         args = parser.parse(arguments)
         args.default_application = application
-        for warning in _warnings(arguments[0], args):
+        for warning in warnings_for(arguments[0], args):
             complain(warning)
         refuse_on_postgres(arguments[0], args)
         select_seeds_on_spare(args)
@@ -75,17 +74,6 @@ def _run(arguments: Sequence[str], application: str) -> int:
     finally:
         # Flush here rather than at exit, where a broken pipe or a full disk could not be handled.
         sys.stdout.flush()
-
-
-def _warnings(command: str, args: argparse.Namespace) -> list[str]:
-    if command == "worker":
-        return []  # the application's `from_env` reports them
-    warnings = [*setting_warnings.misspellings().values(), *setting_warnings.unprocessed_values({})]
-    links = (*setting_warnings.LINKS, "config", "control", "join")
-    # Other commands only reach a running member, whose settings may come from the application's code.
-    if command in ("node", "once") and not any(getattr(args, name, None) or variables.text(name) for name in links):
-        warnings += setting_warnings.alone_by_accident({})
-    return warnings
 
 
 if __name__ == "__main__":

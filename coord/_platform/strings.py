@@ -67,6 +67,17 @@ def shortened(text: str, length: int, marker: str = "...") -> str:
     return text[:start] + marker + text[start + len(marker) - length :]
 
 
+def shortened_lines(text: str, length: int) -> str:
+    """Like `shortened`, but omit whole lines. Only a first or last line that cannot fit is cut, and gets dots."""
+    if len(text) <= length:
+        return text
+    marker = "\n[...]\n"
+    half = (length - len(marker)) // 2
+    start = text[:half].rpartition("\n")[0] or text[: half - 3] + "..."
+    end = text[-half:].partition("\n")[2] or "..." + text[3 - half :]
+    return start + marker + end
+
+
 def printable(text: str) -> str:
     """Return `text` with control characters and other non-printable characters replaced by Python escape sequences."""
     if text.isprintable():

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from coord._consensus.wire.job_state import StoredRun, revision_in
 from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, RUNNING, number_in, summarize, text_in
 from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
+from coord._platform.strings import shortened, shortened_lines
 
 #: A record keeps this many earlier attempts, and this many characters of each error and traceback.
 EARLIER_MAX, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX = 4, 200, 2000
@@ -38,6 +38,21 @@ class Attempt(NamedTuple):
     is_last: bool = False
 
 
+def stored_error(text: str) -> str:
+    """Return an error's description as a record stores it: bounded, and without passwords."""
+    return shortened(_storable(text), ERROR_LENGTH_MAX)
+
+
+def stored_traceback(text: str) -> str:
+    """Like `stored_error`, for a traceback."""
+    return shortened_lines(_storable(text), TRACEBACK_LENGTH_MAX)
+
+
+def _storable(text: str) -> str:
+    # An exception's text may contain lone surrogates, as file names do.
+    return without_passwords(text).encode(errors="backslashreplace").decode()
+
+
 def attempts_in(path: str, record: object) -> list[Attempt]:
     """Return the attempts of the record at the config key `path`, oldest first. Malformed attempts are skipped."""
     return [attempt for _, attempt in _attempts(path, record)]
@@ -64,7 +79,7 @@ def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
     for fields in [*_earlier(record), record] if isinstance(record, dict) else ():
         if (run := summarize(path, fields)) is not None:
             state = INTERRUPTED if run.state == RUNNING and fields is not record else run.state
-            traceback = shortened(without_passwords(str(fields.get("traceback", ""))), TRACEBACK_LENGTH_MAX)
+            traceback = stored_traceback(str(fields.get("traceback", "")))
             is_last = fields.get("is_last") is True
             delay = number_in(fields.get("retry")) if state == FAILED and not is_last else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay

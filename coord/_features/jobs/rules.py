@@ -15,7 +15,12 @@ from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.job_state import position_of, read_run
 from coord._consensus.wire.job_summary import number_in, summarize
 from coord._features.jobs import successes
-from coord._features.jobs.attempts import DETAILS, ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX, history_after
+from coord._features.jobs.attempts import (
+    DETAILS,
+    history_after,
+    stored_error,
+    stored_traceback,
+)
 from coord._features.jobs.key_history import KeyUse
 from coord._features.jobs.records import (
     DONE,
@@ -30,8 +35,6 @@ from coord._features.jobs.records import (
     record_path,
     retry_path,
 )
-from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
@@ -277,12 +280,10 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
             path = successes.backfill_path(period.name)
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
-        # An exception's text may contain lone surrogates, as file names do.
-        error, traceback = (without_passwords(text).encode(errors="backslashreplace").decode() for text in failure)
         delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1
         ended = record | {"state": FAILED, "ended": now, "failures": failures, "retry": delay}
-        ended["error"] = shortened(error, ERROR_LENGTH_MAX)
-        ended["traceback"] = shortened(traceback, TRACEBACK_LENGTH_MAX, "\n[...]\n")
+        ended["error"] = stored_error(failure.error)
+        ended["traceback"] = stored_traceback(failure.traceback)
         if delay:
             puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
     newest, _ = read(NEWEST + period.name, False)

@@ -10,7 +10,7 @@ from types import FrameType
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 from coord._platform.interrupts import ignoring
 from coord._platform.passwords import without_passwords
-from coord._platform.strings import shortened
+from coord._platform.strings import shortened_lines
 from coord._platform.tracebacks import application_traceback, is_internal
 
 _Frames = list[tuple[FrameType, int]]
@@ -60,7 +60,7 @@ def traceback_of(error: BaseException) -> str:
     parts = [without_passwords(part) for part in parts]
     if sum(map(len, parts)) > TRACEBACK_LENGTH_MAX:
         # A record keeps the start and the end. A long message must leave room there for the frames.
-        parts = [shortened(part, TRACEBACK_LENGTH_MAX // 4) for part in parts]
+        parts = [shortened_lines(part, TRACEBACK_LENGTH_MAX // 4) for part in parts]
     return "".join(parts)
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
+from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, job_row
 from coord._features.dashboard.problems import find_problems
@@ -82,10 +83,16 @@ class Health(ABC):
         """
         return json.dumps(self._overview(PROBE_SECONDS))
 
-    def _overview(self, seconds: float) -> dict[str, Any]:
+    def _report_with_tracebacks(self) -> str:
+        return json.dumps(self._overview(PROBE_SECONDS, tracebacks=True))
+
+    def _overview(self, seconds: float, *, tracebacks: bool = False) -> dict[str, Any]:
         """Return the report with its problems. Waits up to `seconds` for the jobs."""
         report, listing, problem = self._with_jobs(seconds)
         jobs = listing.jobs if listing else {}
+        if listing is not None:
+            # An outdated listing must not look like a recovery, so its own time applies.
+            report = with_failures(report, listing.failures, listing.now, tracebacks=tracebacks)
         return report | find_problems(report, jobs, self._caller.serving.unserved, problem)
 
     def _jobs_report(self) -> str:

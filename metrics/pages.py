@@ -5,10 +5,7 @@ This module does not import prometheus_client, which reads its settings on impor
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import json
-import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from functools import cache
 from http import HTTPStatus
@@ -28,11 +25,25 @@ AsgiApp = Callable[
     Awaitable[None],
 ]
 
+#: The page's files and their types, by the parameter `asset`. An application's Content-Security-Policy may forbid
+#: inline code. Unlike a relative path, a query also works without the trailing slash, and no static route takes it.
+_ASSETS = {
+    "": ("status.html", "text/html"),
+    "script": ("status.js", "text/javascript"),
+    "style": ("status.css", "text/css"),
+    "icon": ("status.svg", "image/svg+xml"),
+}
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
+)
+
 
 class Reports(Protocol):
     """The part of `coord.health.Health` that supplies the page's data."""
 
     def report(self) -> str: ...
+    def _report_with_tracebacks(self) -> str: ...
     def _jobs_report(self) -> str: ...
     def _job_report(self, name: str, tracebacks: bool) -> str | None: ...
 
@@ -50,17 +61,18 @@ def answer_page(health: Reports, environ: Mapping[str, Any], *, tracebacks: bool
         # The location is relative, because a proxy may have removed a prefix.
         location = f"./{quote(mount, encoding='latin-1', errors='replace')}/"
         return text_response(308, "Add a trailing slash to the URL.", ("Location", location))
-    if path in ("", "/"):
-        page, policy = _page()
-        headers = ("Content-Security-Policy", policy), ("X-Frame-Options", "SAMEORIGIN")
-        return _response(200, "text/html; charset=utf-8", page, *headers)
+    query = parse_qs(environ.get("QUERY_STRING", ""))
+    if path in ("", "/") and (asset := query.get("asset", [""])[0]) in _ASSETS:
+        name, kind = _ASSETS[asset]
+        headers = ("Content-Security-Policy", _POLICY), ("X-Frame-Options", "SAMEORIGIN")
+        return _response(200, f"{kind}; charset=utf-8", _read(name), *headers)
     if path == "/report.json":
-        return json_response(200, health.report())
+        return json_response(200, health._report_with_tracebacks() if tracebacks else health.report())
     if path == "/jobs.json":
         return json_response(200, health._jobs_report())
     if path != "/job.json":
         return None
-    names = parse_qs(environ.get("QUERY_STRING", "")).get("name", [])
+    names = query.get("name", [])
     if len(names) != 1:
         return message(400, "The job's name is missing or repeated. Request job.json?name=NAME.")
     try:
@@ -88,18 +100,8 @@ def _response(status: int, kind: str, body: bytes, *headers: tuple[str, str]) ->
 
 
 @cache
-def _page() -> tuple[bytes, str]:
-    """Return the status page and its Content-Security-Policy.
-
-    The policy identifies the page's script by its hash, and allows no other script. Requests may go only to this
-    server.
-    """
-    page = Path(__file__).with_name("status.html").read_bytes()
-    script = re.search(rb"<script>(.*?)</script>", page, re.DOTALL)
-    assert script is not None
-    digest = base64.b64encode(hashlib.sha256(script[1]).digest()).decode()
-    loaded = f"script-src 'sha256-{digest}'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'"
-    return page, f"default-src 'none'; {loaded}; frame-ancestors 'self'; base-uri 'none'; form-action 'none'"
+def _read(name: str) -> bytes:
+    return Path(__file__).with_name(name).read_bytes()
 
 
 def send_wsgi(response: Response, environ: Mapping[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:

@@ -28,6 +28,7 @@ from coord._features.jobs.stacks import stack_of
 from coord._features.leadership import SUSPENDED, Leadership, may_work
 from coord._features.lock import ELECTION, lock_delay
 from coord._features.work import Work, WorkCall
+from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, name_of
 from coord._platform.green_threads import is_gevent_patched
@@ -595,6 +596,15 @@ class Candidate:
 
     def _call_elected(self, term: Term) -> None:
         """Call the `on_elected` hooks that this term has not called yet, until one fails or the term is over."""
+        loop = self._attached_loop
+        started = loop.clock()
+        check = partial(check_may_work, term.leadership)
+
+        def failed(error: BaseException) -> None:
+            term.failed = True
+            loop.post(partial(self._run_locked, self._end_term, term, FAILED))
+            self._record_failure(term, error, ran=loop.clock() - started, retry=loop.engine.options.session_ttl)
+
         while term.called < len(self.elected_hooks) and not term.failed:
             with self.condition:
                 if not term.leadership.stopping.is_set() and not term.leadership.held():
@@ -608,15 +618,15 @@ class Candidate:
             self._watch_hook(term)
             try:
                 with working_under(term.leadership):
-                    succeeded = self._call_hook(hook, partial(check_may_work, term.leadership), term.leadership)
+                    self._call_hook(hook, check, failed, term.leadership)
             except NotStarted:
                 term.called -= 1
-                continue
             finally:
                 term.hook = None
-            if not succeeded:
-                term.failed = True
-                self._attached_loop.post(partial(self._run_locked, self._end_term, term, FAILED))
+
+    def _record_failure(self, term: Term, error: BaseException, *, ran: float, retry: float) -> None:
+        work = Work("election", self.name)
+        record_failure(self._caller, self._attached_loop, work, term.leadership, error, ran=ran, retry=retry)
 
     def _watch_hook(self, term: Term) -> None:
         if term.hook is not None and term.called < len(self.elected_hooks):
@@ -632,9 +642,13 @@ class Candidate:
             )
 
     def _call_revoked(self, term: Term) -> None:
+        def failed(error: BaseException) -> None:
+            if not term.failed:  # a failed cleanup must not replace the record of its cause
+                self._record_failure(term, error, ran=0.0, retry=0.0)
+
         if not term.skipped:
             for hook in self.revoked_hooks:
-                self._call_hook(hook, lambda: None, term.leadership, term.ending)
+                self._call_hook(hook, lambda: None, failed, term.leadership, term.ending)
 
     def _call_jeopardy(self, term: Term) -> None:
         def check() -> None:
@@ -643,11 +657,18 @@ class Candidate:
 
         with suppress(NotStarted):
             for hook in self.jeopardy_hooks:
-                if not self._call_hook(hook, check, term.leadership):
+                # The group is not responding, so a failure cannot be recorded.
+                if not self._call_hook(hook, check, lambda error: None, term.leadership):
                     return
 
-    def _call_hook(self, hook: Callable[..., object], check: Callable[[], None], *arguments: Any) -> bool:
-        """Call `hook`, unless `check` raises NotStarted. Return False if the hook raised an exception."""
+    def _call_hook(
+        self,
+        hook: Callable[..., object],
+        check: Callable[[], None],
+        failed: Callable[[BaseException], None],
+        *arguments: Any,
+    ) -> bool:
+        """Call `hook`, unless `check` raises NotStarted. If the hook raises, call `failed` and return False."""
         name = self._attached_loop.name
 
         def report(error: BaseException) -> None:
@@ -658,9 +679,10 @@ class Candidate:
             call.run_hook(hook, "an election hook", *arguments)
         except (KeyboardInterrupt, NotStarted):
             raise
-        except BaseException:
+        except BaseException as error:
             self._handle.failures += 1
             self._attached_loop.engine.counters.hook_failed()
+            failed(error)
             return False
         return True
 

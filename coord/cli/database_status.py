@@ -13,6 +13,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.dashboard.problems import grant_delay_text
 from coord.cli.database import no_group, open_database
+from coord.cli.elections import election_lines
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.problems import problem_lines
 from coord.cli.store_status import Summary
@@ -97,6 +98,7 @@ def lines(summary: Summary) -> list[str]:
         *(table(header, rows, numbers, lambda row: RED * (row[-1] == "overdue")) if rows else ["no open sessions"]),
         # A delay that has already started is listed with the problems.
         *(style(notice, YELLOW) for notice in notices(summary) if summary["needs_epoch"]),
+        *election_lines(summary),
     ]
 
 

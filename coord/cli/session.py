@@ -7,6 +7,7 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._consensus.security.permissions import ELECTION
 from coord.cli.control import add_node_arguments, add_timeout, client_of
 from coord.cli.output import print_json, printable, table
 from coord.cli.reading import reader_of
@@ -57,7 +58,8 @@ def ls(args: argparse.Namespace) -> int:
             ", ".join(row["locks"]) or "-",
             str(row["waiting"]),
             str(row["keys"]),
-            ", ".join(row.get("serves", ())) or "-",  # an older member does not report it
+            # An older member does not report the work.
+            ", ".join(_served_text(work, row["locks"]) for work in row.get("serves", ())) or "-",
         ]
         for row in found
     ]
@@ -65,6 +67,14 @@ def ls(args: argparse.Namespace) -> int:
     for line in table(columns, rows, frozenset(("WAITING", "KEYS"))):
         print(line)
     return OK
+
+
+def _served_text(work: str, held: list[str]) -> str:
+    """Add the session's role to an election. Otherwise every candidate of `on_leader` shows "election leader"."""
+    kind, _, name = work.partition(" ")
+    if kind != "election":
+        return work
+    return f"{'leads' if ELECTION + name in held else 'candidate in'} election '{name}'"
 
 
 def end(args: argparse.Namespace) -> int:

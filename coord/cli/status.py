@@ -20,6 +20,7 @@ from coord._backends.stores import store_of
 from coord._platform.clock import clock
 from coord.cli.control import add_node_arguments, addresses_of, client_settings, endpoints_of, seconds
 from coord.cli.database import add_database_arguments, client_flags, database_of
+from coord.cli.elections import election_lines
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
 from coord.cli.problems import PROBLEM_SECONDS, problem_lines
 from coord.cli.store_status import show
@@ -41,10 +42,10 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "status",
         help="show the status of the group",
-        description="Print the group's problems, such as failing jobs, and then one line per member. "
+        description="Print the group's problems, such as failing jobs, then one line per member and per election. "
         "A node knows only its own term, applied index and state hash, so "
         "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
-        "PostgreSQL, print one line per session instead. For etcd, print only the problems and the revision.",
+        "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
         epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 5 a node timed out",
     )
     add_node_arguments(parser, several=True)
@@ -234,6 +235,7 @@ def _lines(replies: Sequence[Reply]) -> list[str]:
         f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
         *table(_HEADER, rows, _NUMBERS, _colour_of),
         *waiting,
+        *election_lines(best),
     ]
 
 

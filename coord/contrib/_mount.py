@@ -63,6 +63,13 @@ def user_in(result: object) -> str:
     )
 
 
+def routed(environ: Mapping[str, Any], path: str, page: str) -> dict[str, Any]:
+    """Return the environment for `Mount.respond`, after a framework has routed the request for `path` to `page`."""
+    mount = path.removesuffix(f"/{page}")
+    script_name = mount.encode(errors="replace").decode("latin-1")
+    return {**environ, "SCRIPT_NAME": script_name, "PATH_INFO": f"/{page}" if page else path.removeprefix(mount)}
+
+
 class Mount:
     def __init__(self, here: Handle) -> None:
         """Raise TypeError if `here` is not a coordinator. Starts nothing."""

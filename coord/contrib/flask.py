@@ -12,7 +12,7 @@ from flask import Blueprint, current_app, request
 
 from coord._features.calls.caller import caller_of
 from coord._platform import forks, frameworks, gunicorn, uwsgi
-from coord.contrib._mount import REFUSED, Mount, check_authorize, user_in
+from coord.contrib._mount import REFUSED, Mount, check_authorize, routed, user_in
 from coord.contrib._plugin import Handle, restartable
 from coord.contrib._wsgi_start import (
     REQUEST_SECONDS,
@@ -87,7 +87,8 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
     mount, blueprint = Mount(here), Blueprint("coord", __name__)
 
     def view(page: str = "") -> Any:
-        response, environ = REFUSED, {**request.environ, "PATH_INFO": f"/{page}"}
+        response = REFUSED
+        environ = routed(request.environ, request.path, page)
         if user := user_in(authorize(request)):
             # Unlike the stream, `get_data` also works if a hook has read the body.
             response = mount.respond(environ, lambda size: request.get_data(), user)
@@ -99,8 +100,8 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
             csrf.exempt(view)
 
     blueprint.url_value_preprocessor(exempt_from_csrf)
-    # The page's relative URLs need the trailing slash, even if the application has made it optional.
-    blueprint.add_url_rule("/", "dashboard", view, strict_slashes=True)
+    # `Mount` adds the trailing slash. Flask's own redirect is absolute, which fails behind many proxies.
+    blueprint.add_url_rule("/", "dashboard", view, strict_slashes=False)
     pages = "action, 'report.json', 'jobs.json', 'job.json', 'session.json'"
     blueprint.add_url_rule(f"/<any({pages}):page>", "page", view, methods=["GET", "POST"])
     return blueprint

@@ -14,5 +14,5 @@ def last_run(request):
 urlpatterns = [
     path("", last_run),
     path("admin/", admin.site.urls),  # for logging in, and for granting the dashboard's permissions
-    path("coord/", include("coord.contrib.django.urls")),
+    path("coord", include("coord.contrib.django.urls")),
 ]

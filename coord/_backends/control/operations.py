@@ -26,6 +26,7 @@ from coord._features.calls.member_view import MemberView
 from coord._features.calls.revocation import revoke
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.cluster import end_session
+from coord._features.dashboard.problems import status_fields
 from coord._features.jobs import records as job_records
 from coord._features.jobs.cleanup import commit_start
 from coord._features.jobs.invocation import count
@@ -78,8 +79,7 @@ def _status(request: ControlRequest) -> dict[str, Any]:
 
 @_operation("problems")
 def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
-    report = overview_of(request.node.health(), timeout)
-    return {"problems": report["problems"], "problem_count": report["problem_count"]}
+    return status_fields(overview_of(request.node.health(), timeout))
 
 
 @_operation("settings", needs=MemberView)

@@ -14,8 +14,11 @@ from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import Caller
+from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_reader import JobReader
-from coord._features.dashboard.problems import find_problems
+from coord._features.dashboard.problems import find_problems, status_fields
+from coord._features.jobs.records import timestamp
+from coord._features.work_failures import read_failures
 from coord._member.jobs import JobIndex, job_holders
 from coord._member.report import state_report
 from coord._member.schedules import ScheduleIndex
@@ -39,7 +42,7 @@ class _IndexedCopy:
 
 
 def stored_problems(group: str, machine: Machine, idle: float, live: Container[str]) -> dict[str, Any]:
-    """Return the result of `find_problems` for a state that was loaded without a session.
+    """Return the result of `status_fields` for a state that was loaded without a session.
 
     `idle` is the seconds since the last write. `live` contains the owners whose sessions are not overdue. The others
     remain in the state until a running process expires them.
@@ -48,7 +51,9 @@ def stored_problems(group: str, machine: Machine, idle: float, live: Container[s
     jobs = JobReader().read(machine.store, partial(job_holders, copy))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
-    return find_problems({"group": group, **state_report(copy, Counters())}, jobs)
+    report = {"group": group, **state_report(copy, Counters())}
+    report = with_failures(report, read_failures(machine.store), timestamp())
+    return status_fields(report | find_problems(report, jobs))
 
 
 class PostgresHealth(Health):

@@ -14,6 +14,8 @@ from coord._features.dashboard.job_rows import STATES, job_row, state_of
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.work import Work
+from coord._features.work_failures import WorkFailure, read_failures
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
@@ -31,11 +33,12 @@ _ROWS_MAX = 10_000
 
 
 class Listing:
-    """The jobs at one time."""
+    """The jobs, and the failures of other background work, at one time."""
 
-    def __init__(self, jobs: dict[str, JobStatus], read_at: float) -> None:
+    def __init__(self, jobs: dict[str, JobStatus], failures: dict[Work, WorkFailure], read_at: float) -> None:
         """Create a listing. `read_at` is the time on `clock` at which the read started."""
         self.jobs, self.read_at, self.now = jobs, read_at, timestamp()
+        self.failures = failures
 
     @cached_property
     def rows(self) -> str:
@@ -79,7 +82,7 @@ class JobCache:
         try:
             store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
             jobs = self._reader.read(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
-            listing = Listing(jobs, started_at)
+            listing = Listing(jobs, read_failures(caller.config_as_of(False, _REQUEST_SECONDS)), started_at)
             listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
             self.listing, self._failure = listing, ""
         except CoordError as error:

@@ -23,7 +23,7 @@ def state_of(job: JobStatus) -> str:
 def last_error(job: JobStatus) -> str:
     """Return the first line of the error of the job's last finished attempt, or "" if that attempt succeeded."""
     last = next((attempt for attempt in job.attempts if attempt.state != RUNNING), None)
-    return "" if last is None or last.state == DONE else _first_line(last.error) or "its worker died or lost the lock"
+    return "" if last is None or last.state == DONE else first_line(last.error) or "its worker died or lost the lock"
 
 
 def retry_time(job: JobStatus, now: float) -> float | None:
@@ -69,7 +69,7 @@ def attempt_row(attempt: Attempt, now: float, tracebacks: bool) -> dict[str, Any
         "number": attempt.number,
         "by": attempt.worker,
         "triggered_by": attempt.triggered_by,
-        "error": attempt.error if tracebacks else _first_line(attempt.error),
+        "error": attempt.error if tracebacks else first_line(attempt.error),
         "traceback": (tracebacks and attempt.traceback) or None,
     }
 
@@ -91,5 +91,5 @@ def next_due(job: JobStatus, now: float) -> float | None:
     return job.schedule.next
 
 
-def _first_line(text: str) -> str:
+def first_line(text: str) -> str:
     return text.strip().partition("\n")[0]

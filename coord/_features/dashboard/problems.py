@@ -37,6 +37,7 @@ def find_problems(
     outdated: the reason why `jobs` is outdated or incomplete, or "".
     """
     found = [*_of_group(report, outdated), *filter(None, (_of_job(name, job) for name, job in jobs.items()))]
+    found += [_of_failure(failure) for failure in report.get("failures", ()) if failure["failing"]]
     # A schedule that has never been served is not stored in the group.
     listed = {repr(problem.name) for problem in found}
     found += [
@@ -46,6 +47,12 @@ def find_problems(
     ]
     found.sort(key=lambda problem: _KINDS.index(problem.kind))
     return {"problems": [problem._asdict() for problem in found[:_LISTED_MAX]], "problem_count": len(found)}
+
+
+def status_fields(report: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the part of a report that `coord status` shows on every backend."""
+    lists = {field: report.get(field, []) for field in ("problems", "elections", "failures")}
+    return lists | {field: report.get(field, 0) for field in ("problem_count", "election_count")}
 
 
 def grant_delay_text(seconds: float) -> str:
@@ -77,7 +84,7 @@ def _of_group(report: Mapping[str, Any], outdated: str) -> Iterator[Problem]:
         if waiter is not None and waiter["waited"] >= LONG_WAIT_SECONDS:
             holders = ", ".join(holder["owner"] for holder in lock["holders"][:3]) or "a lock-delay"
             others = f" The queue has {lock['queue_count']} waiters." if lock["queue_count"] > 1 else ""
-            text = f"{waiter['owner']} has waited {_duration(waiter['waited'])} for {holders}.{others}"
+            text = f"{waiter['owner']} has waited {duration_text(waiter['waited'])} for {holders}.{others}"
             yield Problem("lock wait", lock["name"], text)
 
 
@@ -90,6 +97,17 @@ def _is_being_planned(shards: Mapping[str, Any], report: Mapping[str, Any]) -> b
     if planner is None:
         return bool(len(elections) == report.get("election_count"))  # a shortened list may omit the planner
     return all(hold["held"] < PLANNING_SECONDS for hold in planner["holders"])
+
+
+def _of_failure(failure: Mapping[str, Any]) -> Problem:
+    if failure["kind"] == "shard":
+        name = f"shards '{failure['name']}'"
+        what = f"Its function failed, most recently for item {failure['item']}"
+    else:
+        name = f"election '{failure['name']}'"
+        count = failure["failures"]
+        what = f"Its hook failed {count} times, most recently" if count > 1 else "Its hook failed"
+    return Problem("failing", name, f"{what} in {failure['by']}: {failure['error']}")
 
 
 def _of_job(name: str, job: JobStatus) -> Problem | None:
@@ -108,11 +126,11 @@ def _of_job(name: str, job: JobStatus) -> Problem | None:
         return Problem(state, name, "No live worker serves it. Start a worker, or use `coord job remove`.")
     if overdue > LATE_SECONDS:
         cause = f" Its run in {run.by} has not ended." if run and state == RUNNING else ""
-        return Problem("overdue", name, f"It is {_duration(overdue)} late.{cause}")
+        return Problem("overdue", name, f"It is {duration_text(overdue)} late.{cause}")
     return None
 
 
-def _duration(seconds: float) -> str:
+def duration_text(seconds: float) -> str:
     for unit, length in ("d", 86_400), ("h", 3600), ("min", 60):
         if seconds >= 2 * length:
             return f"{seconds / length:.0f} {unit}"

@@ -1,4 +1,4 @@
-"""The dashboard for Django: `path("coord/", include("coord.contrib.django.urls"))`.
+"""The dashboard for Django: `path("coord", include("coord.contrib.django.urls"))`.
 
 Viewing needs the permission "coord_contrib.view_dashboard". "coord_contrib.operate_jobs" also allows the actions.
 """
@@ -15,7 +15,7 @@ from django.urls import NoReverseMatch, is_valid_path, re_path, reverse
 from django.views.decorators.csrf import csrf_exempt
 
 import coord.contrib.django
-from coord.contrib._mount import REFUSED, Mount, user_in
+from coord.contrib._mount import REFUSED, Mount, routed, user_in
 from coord.errors import ConfigurationError
 from coord.metrics.pages import text_response
 
@@ -43,7 +43,8 @@ def _dashboard(request: Any, page: str = "") -> Any:
         return redirect_to_login(request.get_full_path(), _login_url())
     may_operate = user.is_authenticated and user.has_perm("coord_contrib.operate_jobs")
     if may_operate or (user.is_authenticated and user.has_perm("coord_contrib.view_dashboard")):
-        environ, name = {**request.META, "PATH_INFO": f"/{page}"}, user_in(str(user.get_username()) or True)
+        environ = routed(request.META, request.path, page)
+        name = user_in(str(user.get_username()) or True)
         response = _mount().respond(environ, request.read, name, may_operate=may_operate)
     return HttpResponse(response.body, status=response.status, headers=dict(response.headers))
 
@@ -63,4 +64,5 @@ def _login_url() -> Any:
 _view = csrf_exempt(transaction.non_atomic_requests(_dashboard))
 
 app_name = "coord"
-urlpatterns = [re_path(r"^$", _view, name="dashboard"), re_path(r"^(?P<page>action|\w+\.json)$", _view)]
+# The prefix may lack its slash. Only then does Django route "/coord" here, regardless of APPEND_SLASH and later routes.
+urlpatterns = [re_path(r"^(?:/)?$", _view, name="dashboard"), re_path(r"^(?:/)?(?P<page>action|\w+\.json)$", _view)]

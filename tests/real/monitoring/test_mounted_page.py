@@ -171,6 +171,41 @@ def test_a_mount_in_a_framework(framework, browser, here):
             page.until(lambda page=page, state=state: page.jobs() == {"payroll": state})
 
 
+def test_a_crashing_leader_under_a_strict_policy_and_without_a_trailing_slash(browser, here):
+    mount = dashboard.wsgi(here, authorize=lambda environ: "ada")
+
+    def proxy(environ, start_response):
+        """Remove the prefix, so that the dashboard cannot notice the missing slash."""
+        if not environ["PATH_INFO"].startswith(PREFIX):
+            start_response("404 Not Found", [])
+            return []
+        policy = "Content-Security-Policy", "default-src 'self'; require-trusted-types-for 'script'"
+        path = environ["PATH_INFO"].removeprefix(PREFIX) or "/"
+        return mount(environ | {"PATH_INFO": path}, lambda status, headers: start_response(status, [*headers, policy]))
+
+    @here.on_leader
+    def send_alerts():
+        raise OSError(HOSTILE)
+
+    run_job(here, "payroll", "1", ago=60, took=1)
+    with serving(proxy) as origin:
+        page = Page(browser, origin + PREFIX)
+        page.until(lambda: page.texts("#problems a") == ["election 'leader'"])
+        page.click("#problems a")
+        assert "in send_alerts" in page.focused().text and HOSTILE in page.focused().text
+        page.until(lambda: [row[:2] for row in page.rows("elections")] == [["leader", "none"]])
+        assert not page.texts("#blocked, img")
+        assert page.run("return document.querySelector('.runs .run').offsetHeight") > 10, "the styles apply"
+        page.click(".toggle")
+        assert "is paused" in click(page, "pause")
+
+        raft = {"consensus", "members", "history"}
+        assert not raft & set(page.sections())
+        page.click("#raft")
+        assert raft <= set(page.sections())
+        assert page.fact("Log index") and "committed" not in page.text("#consensus")
+
+
 def test_a_link_opens_its_job_once_the_jobs_are_known(app, here, browser):
     run_job(here, "payroll", "1", ago=60, took=1, error=OSError("disk full"))
     app.page.until(app.page.jobs)

@@ -167,6 +167,9 @@ def check_locks_and_elections(page, holder, waiter):
     page.until(lambda: [row[:2] for row in page.rows("elections")] == [["celery-beat", holder.name]])
     waiter.election("celery-beat").volunteer()
     page.until(lambda: page.rows("elections")[0][3].startswith(waiter.name))
+    serves = {row[0]: row[1] for row in page.rows("sessions")}
+    assert serves[holder.name] == "leads election 'celery-beat'"
+    assert serves[waiter.name] == "candidate in election 'celery-beat'"
 
     def wait():
         with waiter.lock("checkout", timeout=MAX_WAIT):

@@ -68,6 +68,22 @@ def test_fastapi(here, is_async, root_path):
     assert (threading.current_thread() in threads) == is_async, "a regular callback must not block the event loop"
 
 
+def test_async_hooks_record_their_failures(here):
+    async def crash(leadership):
+        raise OSError("cannot reach postgresql://app:secret@db/shop")
+
+    async def main():
+        handle = coord.aio.Coordinator(here)
+        handle.on_leader(crash)
+        handle.shards("mail", count=1).on_assigned(crash)
+        expected = ("failing", "election 'leader'"), ("failing", "shards 'mail'")
+        return await asyncio.to_thread(Viewer.of(here).await_problems, *expected)
+
+    assert ["in crash" in failure["traceback"] for failure in asyncio.run(main())["failures"]] == [True, True]
+    assert "secret" not in str(here.config.items("coord/failures/"))
+    assert "Traceback" not in here.health().report(), "the metrics port has no authentication"
+
+
 def test_dispatcher_middleware(here):
     app = DispatcherMiddleware(Flask("shop"), {"/ops/coord": dashboard.wsgi(here, authorize=lambda environ: True)})
     viewer = Viewer(client_of(app), "/ops/coord")
@@ -83,6 +99,7 @@ def test_flask(here):
     blueprint = coord.contrib.flask.dashboard(here, authorize=lambda request: abort(401) if g.user == "?" else g.user)
     app.register_blueprint(blueprint, url_prefix="/coord")
     viewer = Viewer(client_of(app), "/coord")
+    assert viewer.client.get("/coord").headers["Location"] == "./coord/", "it is valid behind a proxy"
     assert "<title>" in viewer.client.get("/coord", follow_redirects=True).text
     assert viewer.post(json=PAUSE).status_code == 200
     assert viewer.await_state("job", "paused")["pause"]["by"] == "ada"
@@ -121,6 +138,11 @@ def test_the_django_example(directory, interface):  # noqa: F811
     (directory / "asgi.py").write_text(ASGI)
     with (directory / "settings.py").open("a") as settings:
         settings.write('PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]\n')
+        if interface == "wsgi":
+            settings.write("APPEND_SLASH = False\n")
+        else:  # the prefix that earlier releases documented
+            urls = directory / "urls.py"
+            urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
     run("manage.py", "shell", "-c", USERS, directory=directory)
     variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))
     with Server(directory, *SERVERS[interface], cwd=directory, variables=variables) as server:
@@ -134,7 +156,7 @@ def test_the_django_example(directory, interface):  # noqa: F811
                 form = client.get("/coord", follow_redirects=True).url
                 fields = {"username": user, "password": "pw", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
                 page = client.post(form, data=fields, follow_redirects=True)
-                assert page.url.path == "/coord/"
+                assert page.url.path == ("/coord" if (user, interface) == ("nobody", "wsgi") else "/coord/")
                 return page.status_code
 
             assert log_in("nobody") == client.get("/coord/jobs.json").status_code == 403
@@ -142,6 +164,7 @@ def test_the_django_example(directory, interface):  # noqa: F811
             assert refusal.headers["Content-Type"].startswith("text/plain")
             assert "coord_contrib.view_dashboard" in refusal.text
             assert log_in("viewer") == 200
+            assert client.get("/coord/?asset=script").headers["Content-Type"].startswith("text/javascript")
             until(lambda: viewer.get("jobs.json")["jobs"], "the job is listed")
             assert not viewer.get("session.json")["actions"]
             assert viewer.act("pause", name).status_code == 403

@@ -15,7 +15,7 @@ from coord._backends.control import operations
 from coord._consensus.machine.gate import Gate
 from etcd.conftest import shared_etcd  # noqa: F401
 from frameworks.conftest import directory  # noqa: F401
-from mounting.viewer import Viewer, declare_failing_once
+from mounting.viewer import Viewer, declare_failing_once, patient_actions  # noqa: F401
 from postgres.conftest import url  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -44,8 +44,29 @@ def test_the_problems_come_first(request, directory, backend):
         assert report["backend"] == backend
         until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the same list")
         first, empty, group, *_ = lines_from("failing: ", *flags)
+        check_elections(here, flags)
     assert (first, empty) == ("failing: bills: The last attempt failed: OSError('the disk is full')", "")
     assert group.startswith("group ")
+
+
+def check_elections(here, flags):
+    def shows(pattern, *command):
+        until(lambda: re.search(pattern, output(*command, *flags), re.MULTILINE), pattern)
+
+    here.on_leader(lambda: 1 / 0)
+    here.shards("mail", count=1).on_assigned(lambda shard: 1 / 0)
+    for _ in range(2):
+        here.election("beat").volunteer()
+    name = re.escape(here.name)
+    shows(r"^failing: election 'leader': .*ZeroDivisionError", "status")
+    shows(rf"^leader +none +{name} \(retry delay\) +\d+ s ago in {name}: ZeroDivisionError", "status")
+    shows(rf"^beat +{name} +{name} +-", "status")
+    shows(r"^failing: shards 'mail': .* item 0 .*ZeroDivisionError", "status")
+    if "-d" in flags:
+        with coord.open(data_dir=flags[1], options=STEADY, process="standby") as standby:
+            standby.election("beat").volunteer()
+            shows(r"^standby .* candidate in election 'beat'", "session", "ls")
+            shows(rf"^{name} .* leads election 'beat'", "session", "ls")
 
 
 def test_an_older_member_is_not_asked_for_problems(directory, monkeypatch):

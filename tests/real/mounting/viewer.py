@@ -5,6 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from coord._features import work_failures
 from coord._features.dashboard import actions
 from coord.contrib import dashboard
 from support.waiting import MAX_WAIT, until
@@ -16,6 +17,7 @@ YEARLY = "0 0 1 1 *"
 def patient_actions(monkeypatch):
     """Keep actions from timing out on a busy machine. A module that imports this fixture uses it in every test."""
     monkeypatch.setattr(actions, "_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(work_failures, "_WRITE_SECONDS", MAX_WAIT)
 
 
 class Viewer:

@@ -14,10 +14,11 @@ from coord._consensus.wire.shard_layout import Item, Layout, lock_name
 from coord._features.calls.caller import Caller
 from coord._features.candidate import RESIGNED, Candidate, check_may_work
 from coord._features.election_term import Term
-from coord._features.held_work import working_under
+from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import request_of
 from coord._features.leadership import Leadership
 from coord._features.work import Work, WorkCall
+from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord.errors import LeadershipLost
@@ -178,14 +179,22 @@ class ItemCandidate(WorkerCandidate):
                 _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
 
         started = loop.clock()
-        call = WorkCall(self._caller, Work("shard", self._worker.settings.name), partial(check_may_work, shard), report)
-        with suppress(BaseException), working_under(shard):
-            call.run_hook(self._worker.function, "on_assigned", shard)
-        if loop.clock() - started >= _RETRY_SECONDS_MAX:
-            delay = _RETRY_SECONDS_MIN
-        if not term.ending:
-            loop.later(delay, partial(self._run_locked, self._start_call, term, min(2 * delay, _RETRY_SECONDS_MAX)))
-        thread.close()
+        work = Work("shard", self._worker.settings.name)
+        call = WorkCall(self._caller, work, partial(check_may_work, shard), report)
+        try:
+            with suppress(NotStarted), working_under(shard):
+                call.run_hook(self._worker.function, "on_assigned", shard)
+        except BaseException as error:
+            ran = loop.clock() - started
+            delay = _delay_after(ran, delay)
+            record_failure(self._caller, loop, work, shard, error, ran=ran, retry=delay, item=str(self._item))
+        else:
+            delay = _delay_after(loop.clock() - started, delay)
+        finally:
+            if not term.ending:
+                next_delay = min(2 * delay, _RETRY_SECONDS_MAX)
+                loop.later(delay, partial(self._run_locked, self._start_call, term, next_delay))
+            thread.close()
 
     def set_wanted(self, wanted: bool) -> None:
         loop, term = self._attached_loop, self.term
@@ -198,3 +207,8 @@ class ItemCandidate(WorkerCandidate):
         if not term.finished and not term.expired:
             what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
             self._log_stuck(term, what, self._attached_loop.name)
+
+
+def _delay_after(ran: float, delay: float) -> float:
+    """Return the delay after a call that took `ran` seconds. A long call resets the backoff."""
+    return _RETRY_SECONDS_MIN if ran >= _RETRY_SECONDS_MAX else delay

@@ -1,0 +1,68 @@
+"""Adds the failures of leader hooks and shard functions to a report, and decides which of them are still failing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.commands import LOCK_DELAY_MAX
+from coord._consensus.wire.shard_layout import PLANNER
+from coord._features.dashboard.job_rows import first_line
+from coord._features.work import Work
+from coord._features.work_failures import WorkFailure
+
+
+def with_failures(
+    report: Mapping[str, Any], failures: Mapping[Work, WorkFailure], now: float, *, tracebacks: bool = False
+) -> dict[str, Any]:
+    """Return `report` with the list `failures`, and with the failed elections that currently have no candidate."""
+    elections = {election["name"]: election for election in report.get("elections", ())}
+    unlisted = report.get("election_count", len(elections)) - len(elections)
+    rows: list[dict[str, Any]] = []
+    for work, failure in failures.items():
+        election = work.name if work.kind == "election" else PLANNER + work.name
+        if work.kind == "election":
+            is_failing = _is_election_failing(failure, elections.get(work.name), now)
+            # A candidate leaves the queue during its retry delay, and a lock without requests does not exist.
+            if not unlisted:
+                elections.setdefault(work.name, _vacant(work.name))
+        else:
+            is_failing = now < failure.recovers_at
+        rows.append(
+            {
+                "kind": work.kind,
+                "name": work.name,
+                "election": election,
+                "failing": is_failing,
+                "item": failure.item,
+                "by": failure.by,
+                "at": failure.at,
+                "retrying": _retrying(failure, elections.get(election), now) if work.kind == "election" else [],
+                "failures": failure.failures,
+                "error": failure.error if tracebacks else first_line(failure.error),
+                "traceback": failure.traceback if tracebacks else None,
+            }
+        )
+    rows.sort(key=lambda row: (not row["failing"], row["name"]))
+    failing = {row["name"] for row in rows if row["failing"] and row["kind"] == "election"}
+    listed = [elections[name] for name in sorted(elections, key=lambda name: (name not in failing, name))]
+    return {**report, "failures": rows, "elections": listed, "election_count": len(listed) + unlisted}
+
+
+def _is_election_failing(failure: WorkFailure, election: Mapping[str, Any] | None, now: float) -> bool:
+    for hold in election["holders"] if election else ():
+        if min(hold["held"], now - failure.at) >= failure.probation:
+            return False
+    # A lock-delay can postpone the next term. After that, a hook that still fails would have written a newer record.
+    return now < failure.recovers_at + LOCK_DELAY_MAX / NANOSECONDS
+
+
+def _retrying(failure: WorkFailure, election: Mapping[str, Any] | None, now: float) -> list[dict[str, Any]]:
+    """Return the candidates that `election` omits during their retry delay."""
+    listed = {request["owner"] for request in election["holders"] + election["queue"]} if election else set()
+    return [{"owner": owner, "at": at} for owner, at in failure.retries.items() if now < at and owner not in listed]
+
+
+def _vacant(name: str) -> dict[str, Any]:
+    return {"name": name, "permits": 1, "holders": [], "holder_count": 0, "queue": [], "queue_count": 0}

@@ -1,0 +1,118 @@
+"""When failing leader hooks and shard functions are problems, and what their records cost, in virtual time."""
+
+from __future__ import annotations
+
+import pytest
+
+import coord
+from coord._features import work_failures
+from coord._features.calls.caller import caller_of
+from coord._features.dashboard.failure_rows import with_failures
+from coord._features.work_failures import FAILURES, read_failures
+from coord._platform import logs
+from coord.testing import Group
+
+
+@pytest.fixture
+def group():
+    with Group(virtual=True, seed=7) as group:
+        yield group
+
+
+def rows(node):
+    caller = caller_of(node)
+    loop = caller.running_loop()
+    report = with_failures(loop.engine.report.build(), read_failures(caller.config()), loop.wall_clock())
+    return report["failures"]
+
+
+def states(node):
+    """Return whether each recorded failure is still a problem."""
+    return [row["failing"] for row in rows(node)]
+
+
+@pytest.mark.parametrize("kind", ["election", "shard"])
+@pytest.mark.parametrize("seconds", [0, 40])
+def test_a_crash_loop_is_a_problem_until_it_runs_again(group, kind, seconds):
+    node = group["a"]
+    loop = caller_of(node).running_loop()
+    is_broken = True
+    seen = []
+
+    def work(leadership):
+        if is_broken:
+            loop.waiter().wait_idle(seconds)
+            raise OSError("no such column")
+
+    def sample():
+        seen.extend(states(node))
+        loop.later(1, sample)
+
+    (node.on_leader if kind == "election" else node.shards("mail", count=1).on_assigned)(work)
+    loop.later(1, sample)
+    group.run(200)
+    assert len(seen) > 100 and all(seen)
+    is_broken = False
+    group.run(max(15, 2 * seconds) + (12 if kind == "election" else 62))
+    assert states(node) == [False]
+
+
+def test_a_healthy_successor_clears_the_problem(group):
+    group.leader()
+    for name in "a", "c":
+        group[name].on_leader(lambda: 1 / 0)
+    group.run(5)
+    [row] = rows(group["b"])
+    assert row["failures"] == 2 and {one["owner"] for one in row["retrying"]} == {"a", "c"}
+    group["b"].on_leader(lambda: None)
+    group.run(5)
+    assert states(group["c"]) == [True]
+    group.run(12)
+    assert states(group["c"]) == [False]
+
+
+def test_a_failed_cleanup_keeps_the_cause_and_a_removed_election_clears(group):
+    election = group["a"].election("beat")
+    election.on_elected(lambda: 1 / 0)
+    election.on_revoked(lambda: [][0])
+    election.volunteer()
+    group.run(5)
+    election.close()
+    assert "ZeroDivisionError" in group["a"].config[f"{FAILURES}election/beat"]["error"]
+    group.run(90)
+    assert states(group["a"]) == [False]
+
+
+def test_only_the_latest_records_are_kept(group, monkeypatch):
+    monkeypatch.setattr(work_failures, "RECORDS_MAX", 2)
+    node = group["a"]
+    node.config[f"{FAILURES}election/0"] = "malformed"
+    assert states(node) == []
+    for number in range(4):
+        election = node.election(str(number))
+        election.on_revoked(lambda: 1 / 0)
+        with election.lead():
+            pass
+    assert node.config.keys(FAILURES) == [f"{FAILURES}election/2", f"{FAILURES}election/3"]
+    assert node.config.entry(f"{FAILURES}election/3").expires
+
+
+def test_items_that_fail_together_share_their_writes(group):
+    node = group["a"]
+    node.shards("mail", count=30).on_assigned(lambda shard: 1 / 0)
+    group.run(40)
+    [key] = node.config.keys(FAILURES)
+    assert node.config.entry(key).version < 10
+
+
+def test_a_refused_record_is_logged_once_and_the_hook_is_retried(group, monkeypatch, caplog):
+    def refuse(*arguments):
+        raise coord.QuotaExceeded("the map is full")
+
+    monkeypatch.setattr(work_failures, "_write", refuse)
+    election = group["a"].election("beat")
+    election.on_elected(lambda: 1 / 0)
+    election.volunteer()
+    group.run(30)
+    logs.flush(60)
+    assert election.failures > 1 and caplog.text.count("was not recorded") == 1

@@ -26,6 +26,8 @@ from coord.metrics.pages import Response, answer_page, json_response, message
 # `Log` would suppress a repeated action.
 _log = blocking_logger("coord.dashboard")
 
+#: The paths below the mount point.
+PAGES = "action", "report.json", "jobs.json", "job.json", "session.json"
 BODY_BYTES_MAX = 8192
 REFUSED = message(403, "You are not allowed to use this dashboard. Log in, or ask for the permission.")
 _COOKIE = "coord_token"

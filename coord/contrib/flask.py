@@ -12,7 +12,7 @@ from flask import Blueprint, current_app, request
 
 from coord._features.calls.caller import caller_of
 from coord._platform import forks, frameworks, gunicorn, uwsgi
-from coord.contrib._mount import REFUSED, Mount, check_authorize, routed, user_in
+from coord.contrib._mount import PAGES, REFUSED, Mount, check_authorize, routed, user_in
 from coord.contrib._plugin import Handle, restartable
 from coord.contrib._wsgi_start import (
     REQUEST_SECONDS,
@@ -102,7 +102,7 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) ->
     blueprint.url_value_preprocessor(exempt_from_csrf)
     # `Mount` adds the trailing slash. Flask's own redirect is absolute, which fails behind many proxies.
     blueprint.add_url_rule("/", "dashboard", view, strict_slashes=False)
-    pages = "action, 'report.json', 'jobs.json', 'job.json', 'session.json'"
+    pages = ", ".join(map(repr, PAGES))
     blueprint.add_url_rule(f"/<any({pages}):page>", "page", view, methods=["GET", "POST"])
     return blueprint
 

@@ -5,6 +5,7 @@ Viewing needs the permission "coord_contrib.view_dashboard". "coord_contrib.oper
 
 from __future__ import annotations
 
+import re
 from functools import cache
 from typing import Any
 
@@ -15,7 +16,7 @@ from django.urls import NoReverseMatch, is_valid_path, re_path, reverse
 from django.views.decorators.csrf import csrf_exempt
 
 import coord.contrib.django
-from coord.contrib._mount import REFUSED, Mount, routed, user_in
+from coord.contrib._mount import PAGES, REFUSED, Mount, routed, user_in
 from coord.errors import ConfigurationError
 from coord.metrics.pages import text_response
 
@@ -65,4 +66,8 @@ _view = csrf_exempt(transaction.non_atomic_requests(_dashboard))
 
 app_name = "coord"
 # The prefix may lack its slash. Only then does Django route "/coord" here, regardless of APPEND_SLASH and later routes.
-urlpatterns = [re_path(r"^(?:/)?$", _view, name="dashboard"), re_path(r"^(?:/)?(?P<page>action|\w+\.json)$", _view)]
+urlpatterns = [
+    re_path(r"^(?:/)?$", _view, name="dashboard"),
+    # A wildcard would also match the application's "/coordinates.json".
+    re_path(rf"^(?:/)?(?P<page>{'|'.join(map(re.escape, PAGES))})$", _view),
+]

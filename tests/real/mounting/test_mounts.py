@@ -6,6 +6,7 @@ import asyncio
 import shutil
 import threading
 
+import django
 import httpx
 import pytest
 from fastapi import FastAPI
@@ -108,6 +109,12 @@ def test_flask(here):
         assert viewer.client.get("/coord/jobs.json").status_code == status
 
 
+NONCE_ONLY = """
+from django.utils.csp import CSP
+MIDDLEWARE = [*MIDDLEWARE, "django.middleware.csp.ContentSecurityPolicyMiddleware"]
+TEMPLATES[0]["OPTIONS"]["context_processors"].append("django.template.context_processors.csp")
+SECURE_CSP = {"default-src": [CSP.NONE], "script-src": [CSP.NONCE]}
+"""
 USERS = """
 from django.contrib.auth.models import Permission, User
 from django.core.management import call_command
@@ -138,6 +145,8 @@ def test_the_django_example(directory, interface):  # noqa: F811
     (directory / "asgi.py").write_text(ASGI)
     with (directory / "settings.py").open("a") as settings:
         settings.write('PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]\n')
+        if django.VERSION >= (6,):
+            settings.write(NONCE_ONLY)
         if interface == "wsgi":
             settings.write("APPEND_SLASH = False\n")
         else:  # the prefix that earlier releases documented
@@ -159,11 +168,14 @@ def test_the_django_example(directory, interface):  # noqa: F811
                 assert page.url.path == ("/coord" if (user, interface) == ("nobody", "wsgi") else "/coord/")
                 return page.status_code
 
+            assert client.get("/coordinates.json").status_code == 404, "the path belongs to the application"
             assert log_in("nobody") == client.get("/coord/jobs.json").status_code == 403
+            assert client.get("/coord/?asset=script").status_code == 403
             refusal = client.get("/coord/")
             assert refusal.headers["Content-Type"].startswith("text/plain")
             assert "coord_contrib.view_dashboard" in refusal.text
             assert log_in("viewer") == 200
+            assert "script-src 'self'" in client.get("/coord/").headers["Content-Security-Policy"]
             assert client.get("/coord/?asset=script").headers["Content-Type"].startswith("text/javascript")
             until(lambda: viewer.get("jobs.json")["jobs"], "the job is listed")
             assert not viewer.get("session.json")["actions"]

@@ -48,6 +48,8 @@ class WorkFailure(NamedTuple):
     error: str
     traceback: str
     by: str
+    #: The fencing token of the failed term, in decimal.
+    token: str
     #: The shard's item, or "" for an election.
     item: str
     at: float
@@ -111,6 +113,7 @@ def record_failure(
         error=stored_error(describe(error)),
         traceback=stored_traceback(traceback_of(error)),
         by=caller.name,
+        token=str(leadership.token),
         item=text_in(item),
         at=now,
         failures=1,
@@ -210,6 +213,7 @@ def _decode(record: KeyRecord) -> WorkFailure | None:
         error=text_in(fields.get("error")),
         traceback=stored_traceback(str(fields.get("traceback", ""))),
         by=text_in(fields.get("by")),
+        token=text_in(fields.get("token")),
         item=text_in(fields.get("item")),
         at=at,
         failures=int(number_in(fields.get("failures")) or 1),

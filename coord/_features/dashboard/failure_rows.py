@@ -51,9 +51,9 @@ def with_failures(
 
 
 def _is_election_failing(failure: WorkFailure, election: Mapping[str, Any] | None, now: float) -> bool:
-    for hold in election["holders"] if election else ():
-        if min(hold["held"], now - failure.at) >= failure.probation:
-            return False
+    if election and election["holders"]:
+        # The failed term keeps the lock until its cleanup ends, and no work runs meanwhile.
+        return now < failure.recovers_at or any(str(hold["token"]) == failure.token for hold in election["holders"])
     # A lock-delay can postpone the next term. After that, a hook that still fails would have written a newer record.
     return now < failure.recovers_at + LOCK_DELAY_MAX / NANOSECONDS
 

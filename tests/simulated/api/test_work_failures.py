@@ -64,11 +64,36 @@ def test_a_healthy_successor_clears_the_problem(group):
     group.run(5)
     [row] = rows(group["b"])
     assert row["failures"] == 2 and {one["owner"] for one in row["retrying"]} == {"a", "c"}
-    group["b"].on_leader(lambda: None)
+    successor = group["b"].election("leader")
+    successor.volunteer()
     group.run(5)
     assert states(group["c"]) == [True]
-    group.run(12)
+    group.run(17)
     assert states(group["c"]) == [False]
+
+    heir = group["b"].election("leader", priority=1)
+    heir.volunteer()
+    successor.resign()
+    group.run(1)
+    assert states(group["c"]) == [False], "a change of leader is not a failure"
+
+
+def test_the_cleanup_of_the_failed_term_is_not_a_recovery(group):
+    node = group["a"]
+    loop = caller_of(node).running_loop()
+    seen = []
+
+    def clean_up():
+        if not seen:
+            loop.waiter().wait_idle(100)
+            seen.extend(states(node))
+
+    election = node.election("beat")
+    election.on_elected(lambda: 1 / 0)
+    election.on_revoked(clean_up)
+    election.volunteer()
+    group.run(105)
+    assert seen == [True]
 
 
 def test_a_failed_cleanup_keeps_the_cause_and_a_removed_election_clears(group):

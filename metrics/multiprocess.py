@@ -8,23 +8,22 @@ writes the metrics of all workers.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import cache
 
 from prometheus_client.metrics_core import Metric
-from prometheus_client.mmap_dict import mmap_key
 from prometheus_client.multiprocess import MultiProcessCollector
 
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
+from coord._platform.logs import Log
 from coord.metrics.collector import MetricsSource, NodeCollector
-from coord.metrics.multiprocess_files import COUNTER_TYPES, NodeFiles, matching, remove_expired
+from coord.metrics.multiprocess_files import COUNTER_TYPES, NodeFiles, encode_key, matching, remove_expired
 from coord.metrics.shared import SharedSource
 
-logger = logging.getLogger("coord.metrics")
+_log = Log("coord.metrics")
 
 _INTERVAL_SECONDS = 1.0
 #: Seconds between searches for the files of dead processes.
@@ -45,6 +44,7 @@ class MultiprocessWriter:
         #: The part of each counter that is already in the files, by `_key`. A `SharedSource` does not start at zero,
         #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
+        self._failures = 0
         self._pid = os.getpid()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._work, name=f"coord-metrics-{source.name}", daemon=True)
@@ -69,9 +69,15 @@ class MultiprocessWriter:
         try:
             with self._guard.lock:
                 self._write_all()
-        except Exception:
-            # The files belong to the application: it may have removed them, or their disk may be full.
-            logger.debug("Could not write metrics to PROMETHEUS_MULTIPROC_DIR.", exc_info=True)
+            self._failures = 0
+        except Exception as error:
+            self._failures += 1
+            # The application may empty the directory during one write, and remove it at exit.
+            if self._failures == 2 and not self._stopping.is_set():
+                if isinstance(error, OSError):
+                    _warn_once(str(error.strerror or error), "Check that the directory is writable and has free space")
+                else:
+                    _warn_once(repr(error), "If prometheus_client was upgraded, downgrade it or upgrade coord")
 
     def _write_all(self) -> None:
         if clock() >= self._expire_at:
@@ -85,9 +91,19 @@ class MultiprocessWriter:
                 for file_key, key, number in _series(families, kind):
                     stored = file.read_value(file_key)[0]  # adds a missing series
                     if (added := number - self._counted.get(key, 0.0)) > 0:
-                        file.write_value(file_key, stored + added, 0.0)
+                        file.write_value(file_key, value=stored + added, timestamp=0.0)
                     self._counted[key] = number
         self._files.set_gauges({file_key: number for file_key, _, number in _series(families, "gauge")})
+
+
+@cache
+def _warn_once(cause: str, remedy: str) -> None:
+    _log.warning(
+        "Cannot write metrics to PROMETHEUS_MULTIPROC_DIR: %s. coord keeps working, but its metrics are missing there. "
+        "%s.",
+        cause,
+        remedy,
+    )
 
 
 def _series(families: list[Metric], kind: str) -> Iterator[tuple[str, _Key, float]]:
@@ -95,7 +111,7 @@ def _series(families: list[Metric], kind: str) -> Iterator[tuple[str, _Key, floa
     for family in families:
         if family.type == kind:
             for name, labels, number in _samples(family):
-                file_key = _file_key(family.name, name, tuple(labels), tuple(labels.values()), family.documentation)
+                file_key = encode_key(family.name, name, tuple(labels), tuple(labels.values()), family.documentation)
                 yield file_key, _key(name, labels), number
 
 
@@ -122,8 +138,3 @@ def _samples(family: Metric) -> Iterator[tuple[str, dict[str, str], float]]:
             below = sample.value
         elif sample.labels and not (family.type == "histogram" and sample.name.endswith("_count")):
             yield sample.name, sample.labels, sample.value
-
-
-@lru_cache(maxsize=4096)
-def _file_key(family: str, name: str, labels: tuple[str, ...], chosen: tuple[str, ...], text: str) -> str:
-    return mmap_key(family, name, list(labels), list(chosen), text)

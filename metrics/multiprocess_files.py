@@ -3,6 +3,9 @@
 The files are separate from the application's, so they can be removed without affecting its metrics. They are not
 written through prometheus_client's value objects, because those cannot be removed, and reappear as zeros in each forked
 child. Expiry depends on modification times instead of process ids, so it covers paused processes and other containers.
+
+`prometheus_client.mmap_dict` is undocumented. It is imported where it is used, and called with keywords, so that a
+change to it only makes the writes fail.
 """
 
 from __future__ import annotations
@@ -13,10 +16,9 @@ import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
-
-from prometheus_client.mmap_dict import MmapedDict
 
 from coord.metrics.siblings import STALE_SECONDS
 
@@ -33,6 +35,14 @@ def directory() -> Path:
 
 def matching(pattern: str) -> list[str]:
     return glob.glob(f"{glob.escape(str(directory()))}/{pattern}")
+
+
+@lru_cache(maxsize=4096)
+def encode_key(family: str, name: str, labels: tuple[str, ...], values: tuple[str, ...], text: str) -> str:
+    """Return the key of a series in the files."""
+    from prometheus_client.mmap_dict import mmap_key
+
+    return mmap_key(metric_name=family, name=name, labelnames=list(labels), labelvalues=list(values), help_text=text)
 
 
 class NodeFiles:
@@ -59,7 +69,7 @@ class NodeFiles:
         now = time.time()
         with _open(path) if _keys_in(path) == gauges.keys() else _replacement(path) as file:
             for key, number in gauges.items():
-                file.write_value(key, number, now)
+                file.write_value(key, value=number, timestamp=now)
         os.utime(path)
 
 
@@ -85,7 +95,9 @@ def _path(kind: str, id: str) -> Path:
 
 
 def _open(path: Path, *, read_only: bool = False) -> closing[Any]:
-    return closing(MmapedDict(str(path), read_only))  # type: ignore[no-untyped-call]
+    from prometheus_client.mmap_dict import MmapedDict
+
+    return closing(MmapedDict(str(path), read_mode=read_only))  # type: ignore[no-untyped-call]
 
 
 def _keys_in(path: Path) -> set[str]:

@@ -10,7 +10,6 @@ import hashlib
 import os
 import socket
 import stat
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -50,7 +49,9 @@ class SiblingSource:
         self.read = read
         # Containers with separate ports may share their temporary directory.
         identity = repr((os.geteuid(), socket.gethostname(), address))
-        self._directory_name = f"coord-metrics-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"
+        digest = hashlib.sha256(identity.encode()).hexdigest()[:16]
+        # `tempfile.gettempdir` falls back to the project's directory, and takes a lock that a fork could inherit.
+        self._path = Path(os.environ.get("TMPDIR") or "/tmp", f"coord-metrics-{digest}")
         self._file_name = os.urandom(8).hex()
         self._written = b""
         self._pid = os.getpid()
@@ -78,7 +79,7 @@ class SiblingSource:
         return found
 
     def _directory(self, *, create: bool = False) -> Path:
-        path = Path(tempfile.gettempdir(), self._directory_name)
+        path = self._path
         if create:
             path.mkdir(0o700, exist_ok=True)
         found = path.lstat()

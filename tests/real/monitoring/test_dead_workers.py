@@ -111,7 +111,19 @@ def test_the_port_shows_all_live_workers(start, halt, tmp_path):
 
 @pytest.mark.slow
 def test_a_worker_warns_if_the_shared_directory_is_not_private(address, tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     with coord.from_env(endpoints=address, metrics=free_port(), registry=None):
         until(lambda: next(tmp_path.glob("coord-metrics-*"), None), "the directory exists").chmod(0o777)
         until(lambda: "is not a private directory" in caplog.text, "the warning")
+
+
+@pytest.mark.slow
+def test_sharing_warns_without_its_directory_and_resumes_after_a_cleanup(address, tmp_path, monkeypatch, caplog):
+    temporary = tmp_path / "temporary"
+    monkeypatch.setenv("TMPDIR", str(temporary))
+    with coord.from_env(endpoints=address, metrics=free_port(), registry=None):
+        until(lambda: "Set TMPDIR to a writable directory" in caplog.text, "the warning")
+        for cleanup in "first", "second":
+            temporary.mkdir()
+            until(lambda: list(temporary.glob("coord-metrics-*/*")), "the worker's file")
+            temporary.rename(tmp_path / cleanup)

@@ -65,7 +65,7 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
         import threading, coord
         from coord.metrics import multiprocess
         multiprocess._INTERVAL_SECONDS = 0.02
-        value_of, failures = multiprocess._file_key, threading.Semaphore(0)
+        value_of, failures = multiprocess.encode_key, threading.Semaphore(0)
 
         def fail_late(family, *rest):
             if family == "coord_up":  # gauges follow the count of holds
@@ -73,7 +73,7 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
                 raise OSError("No space left on device")
             return value_of(family, *rest)
 
-        multiprocess._file_key = fail_late
+        multiprocess.encode_key = fail_late
         with coord.Node("a") as here:
             with here.lock("x"):
                 pass
@@ -81,3 +81,29 @@ def test_a_write_that_fails_halfway_is_not_repeated(counted_holds):
                 failures.acquire()
     """
     assert counted_holds(program) == 1
+
+
+@pytest.mark.parametrize(
+    ("damage", "remedy"),
+    [
+        ("sys.modules[mmap_dict.__name__] = None", "upgrade coord"),
+        pytest.param("del mmap_dict.MmapedDict", "upgrade coord", marks=pytest.mark.slow),
+        pytest.param("mmap_dict.mmap_key = lambda a, b, c, d, e: ''", "upgrade coord", marks=pytest.mark.slow),
+        pytest.param("mmap_dict.MmapedDict.write_value = lambda self: 0", "upgrade coord", marks=pytest.mark.slow),
+        pytest.param("os.environ['PROMETHEUS_MULTIPROC_DIR'] = 'absent'", "is writable", marks=pytest.mark.slow),
+    ],
+)
+def test_a_writer_that_cannot_work_warns_once_and_costs_only_its_metrics(counted_holds, capfd, damage, remedy):
+    program = f"""
+        import os, sys, time, coord, prometheus_client.multiprocess
+        from prometheus_client import REGISTRY, mmap_dict
+        {damage}
+        with coord.Node("a", metrics=0) as here, here.lock("x"):
+            from coord.metrics.multiprocess import _warn_once
+            while not _warn_once.cache_info().currsize:
+                time.sleep(0.02)
+            assert REGISTRY.get_sample_value("coord_up", dict(group="coord", node="a")) == 1
+    """
+    assert not counted_holds(program)
+    (warning,) = (line for line in capfd.readouterr().err.splitlines() if "PROMETHEUS_MULTIPROC_DIR" in line)
+    assert remedy in warning

@@ -40,7 +40,7 @@ class Outage:
         is_first = not self._causes
         if not self.is_new(cause):
             return
-        cause = cause.removesuffix(".")
+        cause = cause.rstrip(".?")
         if is_first:
             _log.warning("%s: cannot use %s: %s. Locks, writes and jobs wait. Retrying.", name, self._subject, cause)
         else:

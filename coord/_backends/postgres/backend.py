@@ -14,6 +14,7 @@ from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import PostgresView
 from coord._client.loop import Loop
+from coord._client.outage import Outage
 from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
@@ -48,6 +49,8 @@ class PostgresBackend(ClientBackend):
                 "options in the address."
             )
         self._address = parse(address)
+        #: Shared by the engines, because each attempt to start has a new one.
+        self._outage = Outage("PostgreSQL")
         self._caller.unsupported = PostgresView.unsupported
 
     def status(self) -> Status:
@@ -94,13 +97,15 @@ class PostgresBackend(ClientBackend):
         connection = Connection(self._address, caller.group)
 
         def build(loop: Loop, rng: random.Random) -> PostgresEngine:
-            return PostgresEngine(
+            engine = PostgresEngine(
                 *(connection, caller.group, caller.owner, caller.options),
                 background=loop.background,
                 wall_clock=loop.wall_clock,
                 rng=rng,
                 now=loop.clock(),
             )
+            engine.own.outage = self._outage
+            return engine
 
         return Loop(caller.name, cast(Transport, connection), build, beat=caller.options.keepalive)
 

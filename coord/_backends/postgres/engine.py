@@ -25,7 +25,6 @@ from coord._client.age import Age
 from coord._client.base import EngineBase
 from coord._client.counters import Counters
 from coord._client.lock_requests import LockRequests
-from coord._client.outage import Outage
 from coord._client.proposals import Numbering, Outbox, Proposal
 from coord._client.reads import Read
 from coord._client.session import OwnSession
@@ -100,7 +99,6 @@ class PostgresEngine(EngineBase):
         self.machine = self.state.machine
         self.numbering = Numbering(rng.getrandbits(64) or 1)
         self.own = OwnSession(self, rng, alone=False)
-        self.own.outage = Outage("PostgreSQL")
         self.requests = LockRequests(self)
         self.outbox = Outbox(lambda: 0, math.inf, options.max_batch_bytes)
         self._silence = SilenceTimer()
@@ -326,12 +324,12 @@ class PostgresEngine(EngineBase):
             self.end(refusal)
         elif not self.link.is_open:
             self._disconnected()
+            self._warn()  # a lost connection is an outage only if it cannot be replaced
 
     def _disconnected(self) -> None:
         self._is_busy, self._retry_at = False, self.now + self._rng.uniform(*_RETRY_SECONDS)
         self._follower.disconnected()
         self._unsynced()
-        self._warn()
 
     def _warn(self) -> None:
         if self.failure is None:
@@ -390,7 +388,6 @@ class PostgresEngine(EngineBase):
         self._check_hashes()
 
     def _synced(self) -> None:
-        self.own.outage.end(shown(self.identity.name))
         self._was_synced = True
         self._resend()
 

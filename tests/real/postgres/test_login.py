@@ -19,6 +19,8 @@ import coord
 import coord.aio
 from coord._backends.postgres import login, schema
 from coord._backends.postgres.address import parse
+from coord._features.calls import outage_monitor
+from coord._platform import logs
 from support.certificates import certificate
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
@@ -167,6 +169,30 @@ def test_a_full_server_is_retried_and_one_connection_is_enough(account, connect,
         until(lambda: "too many connections" in caplog.text, "the reason is logged")
         account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 1")
         assert starting.result().config.put("k", 1)
+
+
+def test_an_outage_is_logged_once_across_starts_and_a_reconnection_is_not_logged(account, caplog, monkeypatch):
+    def count(text):
+        logs.flush(MAX_WAIT)
+        return sum(message.startswith(account.name) and text in message for message in caplog.messages)
+
+    def fail_to_start():
+        with pytest.raises(coord.Unavailable) as raised:
+            here.start(timeout=0.3)
+        return "too many connections" in str(raised.value)
+
+    monkeypatch.setattr(outage_monitor, "OUTAGE_SECONDS", MAX_WAIT)
+    account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 0")
+    here = coord.from_env(endpoints=account.url, name=account.name, registry=None)
+    until(lambda: fail_to_start() and count(": cannot use PostgreSQL"), "the first warning")
+    until(fail_to_start, "another failed start")
+    assert count(": cannot use PostgreSQL") == 1
+    account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT -1")
+    with here:
+        until(lambda: count("is available again"), "the end of the outage")
+        account.admin(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{account.name}'")
+        here.config.put("k", 1, timeout=MAX_WAIT)
+        assert count(": cannot use PostgreSQL") == count("is available again") == 1
 
 
 def test_twenty_workers_start_together_on_an_empty_database_with_one_connection_each(account, connect):

@@ -10,6 +10,7 @@ change to it only makes the writes fail.
 
 from __future__ import annotations
 
+import fnmatch
 import glob
 import hashlib
 import os
@@ -76,11 +77,13 @@ class NodeFiles:
 def remove_expired() -> None:
     """Remove the series of processes that have stopped updating their files. Skip files that cannot be changed."""
     now = time.time()
-    for path in map(Path, matching(f"{_GAUGES}_coord-*.db")):
+    # List the directory only once, because recycled workers leave thousands of counter files.
+    names = [name for name in os.listdir(directory()) if name.startswith((_GAUGES, "coord-"))]
+    for path in map(directory().joinpath, fnmatch.filter(names, f"{_GAUGES}_coord-*.db")):
         with suppress(OSError):
             if now - path.stat().st_mtime > STALE_SECONDS:
                 path.unlink()
-    for marker in map(Path, matching("coord-*.alive")):
+    for marker in map(directory().joinpath, fnmatch.filter(names, "coord-*.alive")):
         with suppress(OSError):
             if now - marker.stat().st_mtime > _RETENTION_SECONDS:
                 for kind in COUNTER_TYPES:

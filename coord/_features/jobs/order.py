@@ -18,13 +18,6 @@ _STEP_SECONDS = 1.0
 #: Each further backup waits this many times as long, so that few workers compete if the preferred worker is slow.
 _BACKUP_FACTOR = 3.0
 _RANK_MAX = 30
-#: Seconds that a backup may need to check a run and to take the job's lock.
-_START_SECONDS = 0.25
-
-
-def last_call(window: float) -> float:
-    """Return the seconds after which all workers without a penalty try to start a run that has `window` seconds."""
-    return max(0.0, min(window / 2, window - _START_SECONDS))
 
 
 class Place(NamedTuple):
@@ -40,7 +33,8 @@ class Place(NamedTuple):
         """Return how many of the `window` seconds this worker waits for the workers before it."""
         if not self.rank:
             return 0.0
-        latest = last_call(window)
+        # Backups wait even if the window is short. Otherwise the load of their checks makes every worker miss it.
+        latest = window / 2
         if self.rank >= self.unpenalized:
             # These workers keep their order even then, because a broken worker that wins a race can cost the run.
             share = (self.rank - self.unpenalized + 1) / (self.workers - self.unpenalized)

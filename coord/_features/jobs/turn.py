@@ -16,7 +16,7 @@ from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.timetable import period_key
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
-from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place, last_call
+from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.presence import Followed, Roster, value_of
 from coord._features.jobs.records import retry_path
 from coord._features.jobs.rules import Trigger
@@ -28,6 +28,8 @@ _log = Log("coord.jobs")
 
 #: The delay before a check is repeated without an event starts at the first value, and doubles up to the second.
 _BACKOFF_SECONDS, _BACKOFF_SECONDS_MAX = 1.0, 8.0
+#: Seconds that a worker may need to check a run and to take the job's lock.
+_START_SECONDS = 0.25
 
 
 class State(Enum):
@@ -228,4 +230,5 @@ class Turn:
 
     def _within_window(self, pause: float, now: float) -> float:
         """Shorten a pause that could cost a retry, unless it is too late for a retry anyway."""
-        return min(pause, last_call(self.plan.window(now)) or math.inf)
+        window = self.plan.window(now)
+        return min(pause, window / 2, window - _START_SECONDS) if window > _START_SECONDS else pause

@@ -97,7 +97,7 @@ def test_a_run_may_start_within_grace_and_before_the_next_due_time(grace, last):
         ("* * * * *", None, [0, 1, 3, 9, 30]),
         (HOUR, 8, [0, 1, 3, 4, 4]),
         (1, None, [0, 0.5, 0.5, 0.5, 0.5]),
-        (HOUR, 0.1, [0, 0, 0, 0, 0]),
+        (HOUR, 0.25, [0, 0.125, 0.125, 0.125, 0.125]),
     ],
 )
 def test_backups_wait_longer_and_longer_and_all_fit_into_the_period_and_grace(when, grace, delays):

@@ -83,6 +83,15 @@ def test_the_preferred_worker_starts_at_the_due_time_and_backups_read_one_key(re
         }
 
 
+def test_backups_do_not_compete_with_the_preferred_worker_if_grace_is_short(site, requests):
+    site.declare(5, grace=0.2)
+    first, *backups = site.order()
+    requests.clear()
+    site.run_until(NOON + 6)
+    assert [run.worker for run in site.runs] == [first]
+    assert Counter(one for one in requests if one[0] != first) == {(backup, "read"): 1 for backup in backups}
+
+
 def block_event_loop(site, worker):
     DECLARED.get(caller_of(site.group[worker]))["job"].is_responsive = lambda *_: False
 

@@ -121,7 +121,7 @@ class Worker(Served):
 
 def main() -> None:
     settings = json.loads(sys.argv[1])
-    logging.basicConfig(level=logging.INFO, format="%(created).4f %(name)s %(message)s")
+    logging.basicConfig(level=logging.DEBUG, format="%(created).4f %(name)s %(message)s")
     options = coord.Options(**settings.pop("options"))
     try:
         opened = coord.open(**settings, options=options, registry=None)

@@ -305,7 +305,7 @@ def _describe(settings: Settings, keys: Keys | None) -> str:
     else:
         role = "part of a single-machine group"
     data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
-    security = "" if settings.store else ", with keys" if keys else ", without keys"
+    security = "" if settings.store else ", with CURVE keys" if keys else ", without CURVE keys"
     sources = ", ".join(sorted(set(settings.sources.values()))) or "the application's code"
     return f"this process is {role} (group {settings.group!r}{data}{security}). Settings from {sources}."
 

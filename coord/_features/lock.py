@@ -650,9 +650,17 @@ def timed_out(lock: Lock, function: str = "") -> LockTimeout:
     failure = f"lock {lock.name!r} was not granted in time" + (f", so {function} was not called" if function else "")
     if notice := gate_notice(lock._caller):
         return LockTimeout(f"{failure}. {notice}")
+    if has_outage(lock._caller):
+        return LockTimeout(f"{failure}. The group is unavailable: {lock._caller.view.why_no_answer()}")
     return LockTimeout(
         failure if function else f"{failure}. Run `coord lock ls` or call lock.describe() to see the current holder."
     )
+
+
+def has_outage(caller: Caller) -> bool:
+    """Return whether an outage of the running coordinator has been logged, and has not ended. Never blocks."""
+    loop = caller.loop
+    return loop is not None and not caller.start_pending and loop.engine.own.outage.has_started
 
 
 def gate_notice(caller: Caller) -> str:

@@ -35,6 +35,11 @@ class LeaderHistory:
         self._replica = replica
         #: Oldest first. The tuple is replaced and never mutated, so any thread may read it.
         self.known: tuple[LeaderTerm, ...] = ()
+        #: The first term whose leader this process has known. Only a later leader is a change.
+        self._first_term = float("inf")
+
+    def on_leader_known(self, term: int) -> None:
+        self._first_term = min(self._first_term, term)
 
     def applied(self, batch: Batch) -> None:
         """Record a new leader if `batch` is the first batch of its term.
@@ -58,7 +63,7 @@ class LeaderHistory:
             before = f", replacing {last.leader}" if last is not None and last.leader != leader else ""
             why = f": {reason}" if reason else ""
             fields = {"term": batch.term, "leader": leader, "reason": reason}
-            log = _log.info if before and last is not None and last.at is not None else _log.debug  # not at a start
+            log = _log.info if batch.term > self._first_term else _log.debug
             log("%s: %s became leader in term %d%s%s", core.name, leader, batch.term, before, why, **fields)
 
     def ago(self) -> list[tuple[float | None, int, str, str]]:

@@ -456,6 +456,8 @@ class Replica(ReplicaState):
         role, term, leader = command.role, command.term, command.leader or "unknown"
         fields = (self.identity.name, role, term, leader, command.reason)
         _raft_log.debug("%s: %s in term %d, leader %s: %s", *fields, role=role, term=term, leader=command.leader)
+        if command.leader:
+            self.leaders.on_leader_known(term)
         self.leader_tasks = None
         if self.core.provisional_senders:
             self.joining.connect()  # a leader has other addresses for those names: see `provisional_incarnation`

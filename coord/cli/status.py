@@ -46,7 +46,8 @@ def add_parser(subparsers: Subparsers) -> None:
         "A node knows only its own term, applied index and state hash, so "
         "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
         "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
-        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 5 a node timed out",
+        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 3 PostgreSQL is unavailable, "
+        "5 a node timed out",
     )
     add_node_arguments(parser, several=True)
     add_database_arguments(parser)

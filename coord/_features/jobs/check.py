@@ -20,7 +20,7 @@ from coord._features.jobs.plan import SchedulePlan, StoredTimetable
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
 from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import gate_notice
+from coord._features.lock import gate_notice, has_outage
 from coord._features.work import Work, WorkCall
 from coord._platform.gunicorn import recycling_postponed
 from coord._platform.logs import Log
@@ -133,8 +133,8 @@ class ScheduleCheck:
             if timer.may_run:
                 finding = self._check()
         except (Unavailable, OutcomeUnknown, QueueFull) as error:
-            # A delay of lock grants has already been logged.
-            if not gate_notice(self._schedule.caller) and timer.is_unreported(type(error)):
+            is_logged = gate_notice(self._schedule.caller) or has_outage(self._schedule.caller)
+            if not is_logged and timer.is_unreported(type(error)):
                 _log.warning("Schedules cannot run now, and will be retried: %s", error)
         except Exception as error:
             finding = Finding(_REFUSED_SECONDS)

@@ -7,6 +7,8 @@ import logging
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 import coord
 from coord._client.outage import Outage
 from coord._features.calls import outage_monitor, serving
@@ -47,9 +49,14 @@ def test_a_client_logs_the_start_and_the_end_of_an_outage(tmp_path, caplog, monk
     monkeypatch.setattr(outage_monitor, "OUTAGE_SECONDS", 0.5)
     monkeypatch.setattr(outage_monitor, "_STARTUP_SECONDS", 0.5)
     settings = {"bind": address, "data_dir": tmp_path, "registry": None}
-    with coord.Node(**settings) as member, coord.connect(address, name="shop"):
+    with coord.Node(**settings) as member, coord.connect(address, name="shop") as client:
         member.stop()
         until(lambda: "cannot use its group: no member of group 'coord' can be reached" in caplog.text)
+        with (
+            pytest.raises(coord.LockTimeout, match="The group is unavailable: no member"),
+            client.lock("a", timeout=0.1),
+        ):
+            pass
         with coord.Node(**settings):
             until(lambda: "shop: its group is available again" in caplog.text)
 

@@ -24,6 +24,7 @@ def test_all_members_report_each_change_of_leader_and_its_reason(
 ) -> None:
     caplog.set_level(logging.INFO, "coord.raft")
     began = time.time()
+    until(lambda: all(map(leader_changes, three.nodes.values())), "all members know the first leader")
     first = leader.status()
     new = next(node for node in three.nodes.values() if node is not leader)
     leader.cluster.transfer_leadership(to=new.name)

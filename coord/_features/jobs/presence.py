@@ -274,9 +274,13 @@ class Roster:
         self._owners: dict[bytes, dict[str, int]] = {}
         #: By definition: this worker's penalty, and its place with that penalty.
         self._ranks: dict[str, tuple[int, Place]] = {}
+        self._items: list[tuple[str, KeyRecord]] = []
 
     def load(self, items: list[tuple[str, KeyRecord]]) -> None:
         """Replace the roster with the SERVING keys `items`."""
+        if items == self._items:
+            return  # a subscription also reports progress without a change, and ranking again is expensive
+        self._items = items
         known, self._decoded, self._owners, self._ranks = self._decoded, {}, {}, {}
         for key, record in items:
             if (owner := serving_owner(key)) != self._owner:

@@ -57,3 +57,13 @@ def test_a_penalty_moves_a_worker_back_and_looks_like_a_decline_to_release_0_4()
     assert roster.rank("job/1", 2) == (1, 3, 1)
     assert roster.rank("job/1", roster.failure_penalty("job/1")) == (2, 3, 1)
     assert roster.rank("other/1").workers == 1
+
+
+def test_an_unchanged_roster_is_not_ranked_again():
+    def load(*definitions):
+        roster.load([(serving_key("b", 0), KeyRecord(encode_value(list(definitions)), 1, 1, 1, 1, 0, 0))])
+        return roster.rank("job/1")
+
+    roster = Roster("a")
+    assert load("job/1") is load("job/1")
+    assert load("other/1").workers == 1

@@ -25,7 +25,6 @@ NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}
 COUNTERPARTS = {"Subscription": "Watch"}
 #: Members that only coord or a framework uses.
 INTERNAL = {
-    "Lock": {"do_not_call_in_templates"},
     "Watch": {
         *("abort", "begin_at", "begin_with", "conflates", "end", "has_callback"),
         *("is_over", "notify_again", "put", "take", "when_over", "would_miss"),

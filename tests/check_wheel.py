@@ -15,11 +15,13 @@ SOURCES = {"coord": ROOT / "coord", "coord/transports": ROOT / "transports", "co
 
 
 def expected() -> set[str]:
-    """Return the path in the wheel of every module, stub and HTML page."""
+    """Return the path in the wheel of every module, stub and file of the dashboard."""
     names = {"coord/py.typed"}
     for installed, directory in SOURCES.items():
-        for path in (*directory.rglob("*.py"), *directory.rglob("*.pyi"), *directory.rglob("*.html")):
-            names.add(f"{installed}/{path.relative_to(directory).as_posix()}")
+        for suffix in "py", "pyi", "html", "css", "js", "svg":
+            names |= {
+                f"{installed}/{path.relative_to(directory).as_posix()}" for path in directory.rglob(f"*.{suffix}")
+            }
     return names
 
 

@@ -10,6 +10,7 @@ import pytest
 from support.checkout import ROOT
 
 RELEASE_0_3 = "3cc4c0be"
+RELEASE_0_4 = "9e52bd75"
 
 
 def unpack(commit: str, parent: Path) -> Path:

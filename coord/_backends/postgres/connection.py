@@ -14,9 +14,11 @@ from psycopg.pq import ExecStatus
 from coord._backends.postgres import sql
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read
-from coord._backends.postgres.login import Login, describe, log_in
+from coord._backends.postgres.login import Login, SchemaIncomplete, SchemaMissing, describe, log_in
 from coord.errors import CoordError, Unavailable
 from coord.transports.poller import Poller
+
+_MISSING_OBJECT = psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable, psycopg.errors.UndefinedFunction
 
 
 class Connection:
@@ -26,6 +28,7 @@ class Connection:
         self.problem, self.server = "this process has not connected yet", ""
         self.refusal: CoordError | None = None
         self.notified = self.listens = self.has_recovered = False
+        self.is_schema_missing = False
         self.progress = 0
         self._open: psycopg.Connection[Any] | None = None
         #: A duplicate of the socket, because libpq closes its own after an error, while the poller still watches it.
@@ -51,6 +54,7 @@ class Connection:
 
     def _failed(self, error: CoordError) -> None:
         self.problem, self.refusal = str(error), None if isinstance(error, Unavailable) else error
+        self.is_schema_missing |= isinstance(error, (SchemaMissing, SchemaIncomplete))
 
     def _adopt(self, login: Login) -> None:
         if self._is_closed:
@@ -58,6 +62,7 @@ class Connection:
             return
         self._open, self.listens, self.has_recovered = login.connection, login.listens, login.has_recovered
         self.refusal, self.server = None, f"{self._open.info.host}:{self._open.info.port}"
+        self.is_schema_missing = False
         try:
             self._fd = os.dup(self._open.pgconn.socket)
         except OSError as error:
@@ -109,6 +114,7 @@ class Connection:
             while notice := raw.notifies():
                 self.notified |= notice.be_pid != raw.backend_pid
         except psycopg.Error as error:
+            self.is_schema_missing = isinstance(error, _MISSING_OBJECT)
             self.drop(describe(self._address, error))
 
     def _collect(self, connection: psycopg.Connection[Any]) -> bool:

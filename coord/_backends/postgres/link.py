@@ -15,6 +15,11 @@ CLAIMED = (
 )
 
 
+def stall_seconds(session_ttl: float) -> float:
+    """Return how long a request may make no progress before the engine abandons it. The server gives up earlier."""
+    return max(3.0, session_ttl / 3)
+
+
 class RowId(NamedTuple):
     """Identifies a row. After a failover, another row may have the same position, but not the same timestamp."""
 
@@ -105,6 +110,8 @@ class Link(Protocol):
     listens: bool
     #: The server was a standby or has recovered from a crash, so even an empty log may have lost rows.
     has_recovered: bool
+    #: A request or a login has found the schema missing or half restored, and no login has succeeded since.
+    is_schema_missing: bool
     #: Changes whenever bytes are sent or received.
     progress: int
 

@@ -50,6 +50,10 @@ class SchemaMissing(Unavailable):
     """The login works, but the database has no schema coord."""
 
 
+class SchemaIncomplete(Unavailable):
+    """The schema coord is being restored."""
+
+
 class Login(NamedTuple):
     """See `coord._backends.postgres.link.Link` for the fields."""
 
@@ -158,7 +162,7 @@ def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
             f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
         )
     if not _numbers(dialed, _IS_COMPLETE)[0]:
-        raise Unavailable("the schema coord is incomplete. Finish restoring it")
+        raise SchemaIncomplete("the schema coord is incomplete. Finish restoring it")
     if not _numbers(dialed, _PRIVILEGES)[0]:
         raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
     return bool(has_recovered)

@@ -98,7 +98,10 @@ class PostgresBackend(ClientBackend):
 
         def build(loop: Loop, rng: random.Random) -> PostgresEngine:
             engine = PostgresEngine(
-                *(connection, caller.group, caller.owner, caller.options),
+                connection,
+                caller.group,
+                caller.owner,
+                caller.options,
                 background=loop.background,
                 wall_clock=loop.wall_clock,
                 rng=rng,

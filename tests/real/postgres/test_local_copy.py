@@ -147,7 +147,7 @@ def test_async_reads_do_not_block_the_event_loop_while_the_database_is_away(conn
         )
         engine = caller_of(client).running_loop().engine
         # Only the event loop restores the connection, so a read that blocked it would time out.
-        await asyncio.to_thread(until, lambda: len(engine._reads) >= 4, "the reads to wait")
+        await asyncio.to_thread(until, lambda: len(engine._composer.reads) >= 4, "the reads to wait")
         proxy.target = postgres.port
         assert (await reads)[:3] == [1, True, True]
 

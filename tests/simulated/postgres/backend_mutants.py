@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from coord._backends.postgres.composer import Composer
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.follower import Follower
 from coord._backends.postgres.row_clock import RowClock
@@ -89,7 +90,12 @@ MUTANTS = {
     "a read does not wait for the log": Mutant(
         "",
         "lost write",
-        Edit(PostgresEngine, "iterate", "self._reads += reads", "self._answers += [(it.done, None) for it in reads]"),
+        Edit(
+            PostgresEngine,
+            "iterate",
+            "self._composer.reads += reads",
+            "self._answers += [(it.done, None) for it in reads]",
+        ),
     ),
     "a resent write gets a new number": Mutant(
         "",
@@ -112,9 +118,9 @@ MUTANTS = {
     ),
     "old rows are kept": Mutant("", "unbounded log", Edit(LogState, "keep_from", "> _CHECKPOINTS_KEPT", "> 100")),
     "polling does not slow down": Mutant(
-        "idle_worker", "idle load", Edit(PostgresEngine, "_poll_at", "min(longest,", "min(longest / 3,")
+        "idle_worker", "idle load", Edit(Composer, "_poll_at", "min(longest,", "min(longest / 3,")
     ),
     "a due timer appends no row": Mutant(
-        "", "busy loop", Edit(PostgresEngine, "_next_request", " or now >= self._tick_at()", "")
+        "", "busy loop", Edit(Composer, "next_request", " or now >= self._tick_at()", "")
     ),
 }

@@ -6,7 +6,9 @@ import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from unittest import mock
 
+from coord._backends.postgres.applier import Applier
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.link import Row
 from coord._backends.postgres.state import LogState
@@ -27,20 +29,20 @@ _STOP_SECONDS = 5.0
 _COMPARE_EVERY = 8
 
 
-class _CheckedEngine(PostgresEngine):
+class _CheckedApplier(Applier):
     worker: Worker
 
     def _apply(self, row: Row) -> None:
-        invariants, revision = self.worker.invariants, self.machine.store.revision
+        invariants, revision = self.worker.invariants, self.state.machine.store.revision
         super()._apply(row)
-        if self.machine.store.revision != revision:
-            for change in self.machine.changes_since(revision) or ():
+        if self.state.machine.store.revision != revision:
+            for change in self.state.machine.changes_since(revision) or ():
                 invariants.changed(row.id, change)
         if not row.id.position % _COMPARE_EVERY:
             invariants.check_state(self.worker, self.state)
 
     def _install(self, state: LogState) -> None:
-        require(state.machine.applied_index >= self.machine.applied_index, "older state", self.worker.name)
+        require(state.machine.applied_index >= self.state.machine.applied_index, "older state", self.worker.name)
         super()._install(state)
         self.worker.invariants.check_state(self.worker, self.state)
 
@@ -62,14 +64,15 @@ class Worker:
         self._due, self._spins, self._writes = math.inf, 0, 0
         self._seen = 0, 0, 0
         self.link = MemoryLink(database, rng, self.wake, listens)
-        self.engine = _CheckedEngine(
-            *(self.link, "group", name, options),
-            background=self._background,
-            wall_clock=lambda: UNIX_START + self.timeline.now + self.clock_offset,
-            rng=stream(seed, name, "engine"),
-            now=self.clock(),
-        )
-        self.engine.worker = self
+        with mock.patch("coord._backends.postgres.engine.Applier", _CheckedApplier):
+            self.engine = PostgresEngine(
+                *(self.link, "group", name, options),
+                background=self._background,
+                wall_clock=lambda: UNIX_START + self.timeline.now + self.clock_offset,
+                rng=stream(seed, name, "engine"),
+                now=self.clock(),
+            )
+        self.engine._applier.worker = self
         #: The config map as a reader of the watch knows it, and the revision of the last event.
         self._watched: dict[str, bytes] = {}
         self._watched_revision = 0

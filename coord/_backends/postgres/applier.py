@@ -1,0 +1,153 @@
+"""Applies the log's rows to this process: to its copy, session, proposals, lock requests and watches."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from coord._backends.postgres.denials import DoubtfulDenials
+from coord._backends.postgres.follower import Follower
+from coord._backends.postgres.hash_check import HashCheck
+from coord._backends.postgres.lifecycle import STALL_SECONDS
+from coord._backends.postgres.link import Fetched, Page, Row
+from coord._backends.postgres.pending import Pending
+from coord._backends.postgres.row_clock import RowClock
+from coord._backends.postgres.silence import SilenceTimer
+from coord._backends.postgres.snapshots import Upload
+from coord._backends.postgres.state import LogState
+from coord._client.context import Context
+from coord._client.lock_requests import LockRequests
+from coord._client.session import OwnSession
+from coord._client.watches import Watches
+from coord._consensus.machine import replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.frame import Identity
+from coord._member.snapshots import Background
+from coord.errors import OutcomeUnknown
+
+
+class Process(Context, Protocol):
+    """The parts of the engine that rows affect."""
+
+    identity: Identity
+    own: OwnSession
+    requests: LockRequests
+    watches: Watches
+
+
+class Applier:
+    def __init__(self, process: Process, background: Background) -> None:
+        self._process = process
+        self._background = background
+        self.follower = Follower(process.options, background, self._apply, self._install)
+        self.silence = SilenceTimer()
+        self.doubtful = DoubtfulDenials()
+        self.hashes = HashCheck(self.state.machine, process.identity.name)
+        self.clock = RowClock(0, process.now)
+        #: The snapshot that this process is storing.
+        self.upload: Upload | None = None
+        #: The channels of the processes that this process's rows have affected.
+        self.to_notify: set[int] = set()
+        #: When the last response from a usable log arrived.
+        self.answered_at = process.now
+        #: The request whose response is being applied.
+        self._pending: Pending | None = None
+
+    @property
+    def state(self) -> LogState:
+        return self.follower.state
+
+    @property
+    def was_stalled(self) -> bool:
+        """Whether this process or the server has been unresponsive, which may have affected other processes too."""
+        return self._process.now - self.answered_at > 3 * self._process.options.keepalive
+
+    def receive(self, response: Page | Fetched, pending: Pending | None) -> None:
+        """Apply a response. Raises CoordError if this process cannot continue."""
+        process = self._process
+        was_synced = self.follower.is_synced
+        self._pending = pending
+        self.follower.receive(response)
+        self._publish(notify=False)
+        if not self.follower.is_synced:
+            self.upload = None
+            return
+        if not was_synced or self.was_stalled:
+            self.silence.restart(self.state, process.now)
+        self.answered_at = process.now
+        if self.upload is not None and self.upload.is_done:
+            self.upload = None
+        for done in self.doubtful.take_resolved(self.state):
+            process.defer(done, OutcomeUnknown("the denial is outdated"))  # the request is sent again
+        self.hashes.compare()
+
+    def disconnected(self) -> None:
+        self.follower.disconnected()
+        self.upload = None
+
+    def _apply(self, row: Row) -> None:
+        process = self._process
+        state = self.state
+        pending = self._pending
+        is_own = pending is not None and row.id.position == pending.appended
+        if is_own:
+            self._publish(notify=False)
+        renewed, outcomes = state.apply(row)
+        if renewed:
+            self.silence.renewed(state, renewed, process.now)
+        for session, sequence, reply in outcomes:
+            if session == process.numbering.session:
+                self._settle(sequence, reply)
+        if state.is_checkpoint:
+            self.hashes.record()
+            if is_own:
+                self.upload = Upload(state, self._background)
+        if is_own and pending is not None:
+            self._publish(notify=True)
+            self.clock = RowClock(state.machine.time, process.now, (row.id.wall, pending.sent_at))
+            if pending.renewal is not None and pending.renewal[0] == renewed:
+                process.own.answered(*pending.renewal, True)
+
+    def _install(self, state: LogState) -> None:
+        process = self._process
+        machine = self.state.machine
+        before = machine.store.revision
+        state.machine.store.compared = not len(process.watches)
+        machine.become(state.machine)  # other threads keep their reference to the machine
+        state.machine = machine
+        self.follower.state = state
+        self.clock = RowClock(machine.time, process.now)
+        process.identity = process.identity._replace(group_number=state.group_number)
+        process.watches.jumped(before, machine.applied_index)
+        for proposal in process.numbering.unanswered():
+            if (reply := machine.remembered_reply(process.numbering.session, proposal.sequence)) is not None:
+                self._settle(proposal.sequence, reply)
+        process.own.jumped()
+        self._publish(notify=False)
+        process.requests.jumped()
+
+    def _settle(self, sequence: int, reply: replies.Reply) -> None:
+        process = self._process
+        if sequence == 0:
+            process.own.opened(reply)
+        elif reply[0] != replies.SESSION_ENDED and (proposal := process.numbering.end(sequence)) is not None:
+            process.counters.write_answered()
+            if self.doubtful.hold(self.state, proposal, reply):
+                process.requests.doubtful_until = process.now + self.state.longest_ttl / NANOSECONDS + STALL_SECONDS
+            else:
+                process.defer(proposal.done, reply)
+
+    def _publish(self, notify: bool) -> None:
+        """Report the latest rows' effects to this process. A row's writer also notifies the others that it affects."""
+        process = self._process
+        machine = self.state.machine
+        changes = machine.take_changes() if machine.pending_changes else ()
+        events = machine.take_lock_events()
+        if notify:
+            if changes or any(event.name.startswith(ELECTION) for event in events):
+                self.to_notify.add(process.identity.fingerprint)
+            self.to_notify.update(event.session for event in events if event.session != process.numbering.session)
+        if changes:
+            process.watches.publish(changes)
+        process.own.applied()
+        process.requests.publish(events)

@@ -1,0 +1,92 @@
+"""The life cycle of the connection: when to dial, when a request may be sent, and when to give up on one."""
+
+from __future__ import annotations
+
+import enum
+import math
+import random
+from collections.abc import Callable
+from functools import partial
+
+from coord._backends.postgres.link import Fetch, Fetched, Link, Page, Read
+from coord._member.snapshots import Background
+from coord.options import Options
+
+#: The range of seconds between attempts to connect, and between reads of a log that is unusable.
+_RETRY_SECONDS = 0.25, 0.75
+#: A request is abandoned after this many seconds without progress, or after a third of `session_ttl` if that is more.
+STALL_SECONDS = 3.0
+
+
+class Phase(enum.Enum):
+    CLOSED = enum.auto()
+    DIALING = enum.auto()
+    IDLE = enum.auto()
+    #: A request is in flight.
+    BUSY = enum.auto()
+
+
+class Lifecycle:
+    def __init__(self, link: Link, options: Options, background: Background, rng: random.Random, now: float) -> None:
+        self._link = link
+        self._background = background
+        self._rng = rng
+        self._stall_seconds = max(STALL_SECONDS, options.session_ttl / 3)
+        self.phase = Phase.CLOSED
+        self._retry_at = now
+        self._progress = 0
+        self._stalls_at = math.inf
+
+    def may_dial(self, now: float) -> bool:
+        return self.phase is Phase.CLOSED and now >= self._retry_at
+
+    def may_send(self, now: float) -> bool:
+        return self.phase is Phase.IDLE and now >= self._retry_at
+
+    def deadline(self, now: float) -> float:
+        """Return when the request in flight stalls, or when the retry delay ends."""
+        if self.phase is Phase.BUSY:
+            return self._stalls_at
+        return self._retry_at if self._retry_at > now else math.inf
+
+    def dial(self, may_install: bool, done: Callable[[], None]) -> None:
+        """Connect in the background. `done` runs on the loop thread, and must call `detect_loss`."""
+
+        def dialed(finish: Callable[[], None]) -> None:
+            finish()
+            self.phase = Phase.IDLE
+            done()
+
+        self.phase = Phase.DIALING
+        self._background(lambda: partial(dialed, self._link.dial(may_install)))
+
+    def send(self, request: Read | Fetch, now: float) -> None:
+        self.phase = Phase.BUSY
+        self._stalls_at = now + self._stall_seconds
+        self._link.send(request)
+
+    def take(self, now: float) -> Page | Fetched | None:
+        """Return the response once it is complete. Close the connection if the request has stalled."""
+        link = self._link
+        if link.progress != self._progress:
+            self._progress = link.progress
+            self._stalls_at = now + self._stall_seconds
+        if self.phase is not Phase.BUSY:
+            return None
+        response = link.take()
+        if response is not None:
+            self.phase = Phase.IDLE
+        elif now >= self._stalls_at:
+            link.drop("the server did not respond")
+        return response
+
+    def detect_loss(self, now: float) -> bool:
+        """Return True, and start the retry delay, once for each connection that was lost or could not be opened."""
+        if self._link.is_open or self.phase in (Phase.CLOSED, Phase.DIALING):
+            return False
+        self.phase = Phase.CLOSED
+        self.delay_retry(now)
+        return True
+
+    def delay_retry(self, now: float) -> None:
+        self._retry_at = now + self._rng.uniform(*_RETRY_SECONDS)

@@ -14,9 +14,11 @@ import random
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from coord._backends import elastic_member
+from coord._backends.backup import foreign
 from coord._backends.backup.rollback import mark_if_replaced
 from coord._backends.helper import Helper
 from coord._backends.member import MemberBackend
@@ -224,12 +226,14 @@ class Host:
         attach: see `HostMember`.
         wanted: a member that is never started. The directory's identity is compared with it.
         lost: called with the error if the data directory was deleted or replaced.
-        apart: returns an unstarted helper process, to which the member moves if this process is CPU-bound. If None,
-            the member never moves.
+        make_helper: returns an unstarted helper process, to which the member moves if this process is CPU-bound. If
+            None, the member never moves.
         """
         self._make, self._make_helper, self._wanted, self._lost = make, make_helper, wanted, lost
-        #: The incarnation that owned the directory when this process started, or 0 if unknown.
-        self._incarnation = 0
+        #: The member that owned the directory when this process started, or None if unknown.
+        self._identity: StoredIdentity | None = None
+        #: Returns the group's number if this host's member is known to be its only member, and 0 otherwise.
+        self.sole_group: Callable[[], int] = lambda: 0
         self._path, self._attach = path, attach
         #: Why the member did not move the last time, so that each reason is logged once.
         self._obstacle = ""
@@ -455,8 +459,7 @@ class Host:
             return False
         deadline = clock() + timeout
         try:
-            if self._incarnation:
-                mark_if_replaced(self._path)
+            self._claim_restored_files()
             member = self._candidate = made or self._new_member(timeout)
             member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
@@ -499,12 +502,29 @@ class Host:
 
     def _check_directory_lost(self) -> bool:
         """Return whether the data directory has definitely been deleted or replaced, and report the loss if so."""
-        lost = self._incarnation != 0 and no_longer_belongs_to(
-            self._path, None if self._disposable else self._incarnation
-        )
+        # Check for a copy first, because another process may take it over between the two checks.
+        if self._identity is None or self._identity_for_foreign_copy() is not None:
+            return False
+        lost = no_longer_belongs_to(self._path, None if self._disposable else self._identity.incarnation)
         if lost:
             self._lost(directory_lost(self._path))
         return lost
+
+    def _identity_for_foreign_copy(self) -> StoredIdentity | None:
+        """Return this member's identity if the directory now has another installation's backup that may take it."""
+        if self._identity is None or self._disposable or not (number := self.sole_group()):
+            return None
+        own = replace(self._identity, group_number=number)
+        return own if foreign.is_foreign_copy(self._path, own) else None
+
+    def _claim_restored_files(self) -> None:
+        """Make the member recover at its start, if a copy has replaced the directory that this process was using."""
+        if (own := self._identity_for_foreign_copy()) is not None:
+            if not foreign.take_over(self._path, own, self._wanted.options):
+                self._lost(directory_lost(self._path))
+                raise directory_lost(self._path)
+        elif self._identity is not None:
+            mark_if_replaced(self._path)
 
     def _is_transient(self, error: CoordError) -> bool:
         cause = error.__cause__
@@ -527,7 +547,8 @@ class Host:
         self._failures = self._failures + 1 if now < self._not_before + 2 * _RESTART_BACKOFF_MAX else 1
         delay = min(_RESTART_BACKOFF_MAX, _RESTART_BACKOFF_MIN * (1 << min(self._failures - 1, 10))) * _jitter()
         self._not_before = now + delay
-        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, error, delay)
+        reason = str(error).rstrip(".")
+        _log.warning("the member for data_dir %s %s: %s. Retrying in %.1f s.", self._path, what, reason, delay)
 
     def _pause(self) -> float:
         """Return the seconds to wait before the next attempt to take the lock."""
@@ -547,7 +568,7 @@ class Host:
         if found is not None:
             if self.member is None:
                 self._wanted.compare(self._path, found)
-            self._incarnation = found.incarnation
+            self._identity = found
 
 
 class HostSelector(MemberSelector):

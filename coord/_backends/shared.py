@@ -208,5 +208,7 @@ class SharedBackend(ClientBackend):
         assert self._host is not None, "the host has not been started"
         remote = super()._build(loop, rng)
         selector = ElasticSelector if self.config.voters else HostSelector
-        remote.connection.selector = selector(self._attach, rng, self._host)
+        connection = remote.connection
+        connection.selector = selector(self._attach, rng, self._host)
+        self._host.sole_group = lambda: connection.identity.group_number if len(connection.members) == 1 else 0
         return remote

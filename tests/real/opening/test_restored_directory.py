@@ -5,14 +5,16 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
 import coord
 from cli.harness import run_forked
+from coord._backends.host import Host
 from coord._consensus.machine.transaction_rows import stem_of
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import read_identity
@@ -102,6 +104,62 @@ def test_workers_wait_for_the_leases_and_get_higher_tokens(directory: Path, rest
             assert token_of(other) > before
             assert clock() >= restored_at + 2 * SHORT.session_ttl
             assert other.config["kept"] == 1
+
+
+def swap_in(backup: Path, data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replace the whole directory. No host may check it in between, because a missing directory ends the clients."""
+    swapping = threading.Lock()
+    check = Host._check_directory_lost
+
+    def check_later(host: Host) -> bool:
+        with swapping:
+            return check(host)
+
+    monkeypatch.setattr(Host, "_check_directory_lost", check_later)
+    with swapping:
+        data.rename(data.with_name("replaced"))
+        backup.rename(data)
+
+
+def test_a_single_machine_resumes_on_another_installations_backup(directory: Path, monkeypatch) -> None:
+    settings = {"options": SHORT, "registry": None, "mode": "thread"}
+    with coord.open(data_dir=directory / "old", **settings) as old:
+        old.config["recipes"] = 1
+    backup = copy(directory / "old", directory / "backup")
+    data = directory / "data"
+    with coord.open(data_dir=data, **settings) as one, coord.open(data_dir=data, **settings) as other:
+        one.config["lost"] = 1
+        before = max(token_of(other) for _ in range(10))
+        restored_at = clock()
+        swap_in(backup, data, monkeypatch)
+        until(lambda: has_lost(other, "lost") and has_lost(one, "lost"), "the member runs on the backup")
+        assert token_of(other) > before
+        assert clock() >= restored_at + 2 * SHORT.session_ttl
+    with coord.open(data_dir=data, **settings) as later:
+        assert later.config["recipes"] == 1
+
+
+def test_a_member_of_a_larger_group_refuses_another_installations_backup(directory: Path, monkeypatch) -> None:
+    peers = dict(zip("abc", free_addresses(), strict=False))
+
+    def installation(stack: ExitStack, place: Path) -> coord.Coordinator:
+        settings = {"peers": peers, "options": LONG, "registry": None, "mode": "thread"}
+        for name in "cba":
+            here = stack.enter_context(coord.open(name, bind=peers[name], data_dir=place / name, **settings))
+        here.config["place"] = place.name
+        return here
+
+    with ExitStack() as stack:
+        installation(stack, directory / "old")
+    backup = copy(directory / "old/a", directory / "backup")
+    identity = read_identity(OsFiles(), str(backup))
+    with ExitStack() as stack:
+        here = installation(stack, directory / "new")
+        swap_in(backup, directory / "new/a", monkeypatch)
+        until(lambda: here.home not in ("a", None), "it uses another member")
+        until(lambda: here._backend._host._failures > 1, "it has tried to restart the member")
+        assert read_identity(OsFiles(), str(directory / "new/a")) == identity
+        assert here.config["place"] == "new"
 
 
 def test_a_worker_reveals_a_restore_that_left_no_trace(directory: Path) -> None:

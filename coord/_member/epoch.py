@@ -1,6 +1,11 @@
-"""Chooses a new group's epoch, which is the prefix of its fencing tokens.
+"""Chooses the first fencing token of a new or recovered group, and how long the group delays its first lock grant.
 
-For an elastic group, this module also chooses how long to delay the first lock grant.
+Such a group may not know all tokens of its predecessors, so it takes its first token from the clock (`token_at`). It
+then waits until no other machine's clock can yield a lower one.
+
+Before protocol version 6, a group can only start at a whole *epoch*, which is one minute's worth of tokens. It takes
+the first token of the current minute, and waits for the minute to end. `token_at` runs one minute behind, so it reaches
+that token when the minute ends. Either kind of group can therefore follow the other.
 """
 
 from __future__ import annotations
@@ -9,7 +14,9 @@ import time
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire.version import active
 from coord._platform.logs import Log
 
 _log = Log("coord.host")
@@ -17,11 +24,16 @@ _log = Log("coord.host")
 #: Epochs count minutes since 2025-01-01, so a group that lost all its data gets a higher epoch when it bootstraps
 #: again.
 _EPOCH_ORIGIN = 1_735_689_600
+_EPOCH_SECONDS = 60
+_TOKENS_PER_SECOND = (1 << EPOCH_SHIFT) / _EPOCH_SECONDS
+#: Tokens that are skipped after the highest known one, because lost entries may have used them. The clock adds this
+#: many in 0.12 s, so repeated recoveries do not get ahead of it.
+_TOKEN_GAP = 1 << 30
 #: The epoch of the last volatile group that this process bootstrapped.
 _last_epoch = 0
-#: Seconds by which the clocks of two groups may differ while the later group still gets the higher epoch.
+#: Seconds by which the clocks of two groups may differ while the later group still gets the higher tokens.
 CLOCK_SKEW = 10.0
-#: The longest wait, in seconds, for the minute of an epoch to end. Only a wrong clock leaves an epoch further ahead.
+#: The longest wait, in seconds, for the clock to reach a token. Only a wrong clock leaves a token further ahead.
 _AHEAD_MAX = 180.0
 
 
@@ -44,33 +56,86 @@ def initial_epoch(volatile: bool = False) -> int:
     return epoch
 
 
-def gate_command(machine: Machine, now: float, session_ttl: float, *, recovered: bool = False) -> bytes:
-    """Return the command that initializes a new or recovered elastic group.
+def gate_command(
+    machine: Machine, now: float, session_ttl: float, *, protocol: int = 5, recovered: bool = False, used: int = 0
+) -> bytes:
+    """Return the command that raises the tokens of a new or recovered group, and delays its next lock grant.
 
-    The command sets the group's epoch and delays its first lock grant.
+    The group waits until the leases of its predecessor have ended, and until the clock is `CLOCK_SKEW` past its first
+    token, so that any group that starts after a grant has higher tokens.
 
-    `now` is Unix time. The group waits until the leases of its predecessor have ended, and until the epoch's minute has
-    been over for `CLOCK_SKEW`, so that any group that starts after a grant has a higher epoch.
+    `now` is Unix time. `protocol` is the cluster protocol version at which the command will be applied. `used` is a
+    token that may have been granted although `machine` does not show it.
 
-    Raises ValueError if no higher epoch is left, which only a wrong clock can cause.
+    Raises ValueError if no higher token is left, which only a wrong clock can cause.
     """
-    epoch = max(epoch_at(now), machine.epoch + 1)
-    if epoch > commands.EPOCH_MAX:
-        raise ValueError(f"Epoch {epoch} exceeds the maximum of {commands.EPOCH_MAX}. Check this machine's clock.")
-    ahead = _EPOCH_ORIGIN + 60 * (epoch + 1) - now
+    used = max(used, machine.token)
+    is_exact = active("exact epochs", protocol)
+    token = _first_token(now, used) if is_exact else _first_epoch(now, used) << EPOCH_SHIFT
+    ahead = (token - token_at(now)) / _TOKENS_PER_SECOND
     if ahead > _AHEAD_MAX:
         _log.warning(
             "Epoch %d is %.0f s ahead of this machine's clock. If the group restarts without its data before the clock "
             "catches up, its fencing tokens will decrease. Check the clocks of all machines.",
-            *(epoch, ahead),
+            token >> EPOCH_SHIFT,
+            ahead,
         )
-    seconds = max(min(ahead, _AHEAD_MAX) + CLOCK_SKEW, session_ttl)
+        ahead = 0.0  # waiting for only a part of that time would protect nothing
+    seconds = max(ahead + CLOCK_SKEW, session_ttl)
     # A session may exceed the limit if it predates the limit, or if a rollout is changing `session_ttl`.
     ttls = (session.ttl for session in machine.sessions.values() if recovered)
     wait = max(int(seconds * NANOSECONDS), machine.locks.gate.ttl_max, *ttls)
-    return commands.close_gate(epoch, wait, max(0, int(now)), recovered)
+    if is_exact:
+        return commands.begin_epoch(token, wait, max(0, int(now)), recovered)
+    return commands.close_gate(token >> EPOCH_SHIFT, wait, max(0, int(now)), recovered)
+
+
+def start_command(now: float, used: int = 0) -> bytes:
+    """Like `gate_command`, for a group that grants locks immediately. Requires protocol version 6.
+
+    No wait absorbs clock skew, so a successor that does not know this group needs a later `now` to get higher tokens.
+    """
+    return commands.begin_epoch(_first_token(now, used))
+
+
+def restore_command(now: float, used: int, protocol: int, wait: int = 0) -> bytes:
+    """Like `gate_command`, for members that continue from old data. They delay grants by `wait` nanoseconds.
+
+    A fixed group starts at the current minute's epoch without waiting, and a restore at an older protocol version
+    starts at the next minute's. Either may be an unknown predecessor, so these tokens start ahead of both.
+    """
+    unix_time = max(0, int(now))
+    if active("exact epochs", protocol):
+        return commands.begin_epoch(_first_token(now + 2 * _EPOCH_SECONDS, used), wait, unix_time, recovered=True)
+    epoch = _first_epoch(now + _EPOCH_SECONDS, used)
+    return commands.close_gate(epoch, wait, unix_time, recovered=True) if wait else commands.set_epoch(epoch)
+
+
+def token_at(now: float) -> int:
+    """Return the token that the clock yields at the Unix time `now`."""
+    return int((now - _EPOCH_ORIGIN - _EPOCH_SECONDS) * (1 << EPOCH_SHIFT)) // _EPOCH_SECONDS
 
 
 def epoch_at(now: float) -> int:
     """Return the epoch of the minute that contains the Unix time `now`."""
-    return max(1, int(now - _EPOCH_ORIGIN) // 60)
+    return max(1, int(now - _EPOCH_ORIGIN) // _EPOCH_SECONDS)
+
+
+def _first_token(now: float, used: int) -> int:
+    token = max(token_at(now), used + _TOKEN_GAP)
+    _check_range(token)
+    return token
+
+
+def _first_epoch(now: float, used: int) -> int:
+    epoch = max(epoch_at(now), (used >> EPOCH_SHIFT) + 1)
+    _check_range(epoch << EPOCH_SHIFT)
+    return epoch
+
+
+def _check_range(token: int) -> None:
+    if token > commands.EPOCH_MAX << EPOCH_SHIFT:
+        raise ValueError(
+            f"Cannot issue higher fencing tokens, because the highest epoch is {commands.EPOCH_MAX}. "
+            "Check this machine's clock."
+        )

@@ -108,7 +108,7 @@ def job_holders(replica: JobMember) -> dict[str, JobHolder]:
     now = replica.group_time()
     return {
         lock.name.removeprefix(LOCK): JobHolder(
-            shown(hold.owner), hold.session, hold.token, max(0, now - hold.granted_at) / NANOSECONDS
+            shown(hold.owner), hold.session, hold.token, max(0, now - hold.granted_at) / NANOSECONDS, hold.granted
         )
         for lock in list(replica.machine.locks.records())
         if lock.name.startswith(LOCK)

@@ -136,7 +136,7 @@ class LeaderTasks:
             return False
         if machine.epoch:
             return True
-        if not self._propose(gate_command(machine, unix_time, self._session_ttl)):
+        if not self._propose(gate_command(machine, unix_time, self._session_ttl, protocol=machine.protocol)):
             return False
         _log.warning(
             "%s: The group has started empty. If it existed before, its config and job records are lost, and jobs may "

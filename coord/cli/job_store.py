@@ -11,6 +11,7 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.wire.job_state import JobHolder
 from coord._features.calls.caller import caller_of
 from coord._features.calls.config_writes import Entry
@@ -144,7 +145,12 @@ class ControlStore:
     def holders(self, prefix: str = "") -> dict[str, JobHolder]:
         return {
             lock["name"].removeprefix(LOCK): JobHolder(
-                one["owner"], int(one["session"], 16), one["token"], one["held_s"]
+                one["owner"],
+                int(one["session"], 16),
+                one["token"],
+                one["held_s"],
+                # Releases up to 0.4.0 omit the revision. It is the low bits of the tokens that they grant.
+                one.get("revision", one["token"] % (1 << EPOCH_SHIFT)),
             )
             for page in self._list("locks", LOCK + prefix)
             for lock in page

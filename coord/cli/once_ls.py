@@ -65,7 +65,7 @@ def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
     except CommandError as error:
         _raise_unless_refused(error)
         # Earlier releases needed no permission for the jobs' locks. Assume that every lock is held.
-        jobs = {job: JobRuns(records, JobHolder("", 0, 0, 0.0)) for job, records in records_of(store, name).items()}
+        jobs = {job: JobRuns(records, JobHolder("", 0, 0, 0.0, 0)) for job, records in records_of(store, name).items()}
         complain(f"Interrupted runs may be shown as running, because the jobs' locks cannot be read: {error}")
         return jobs
 

@@ -7,10 +7,9 @@ import os
 import sys
 from collections.abc import Iterable, Iterator
 
-from coord._backends.backup.new_group import NewGroup, force_new_group, mint, next_epoch
+from coord._backends.backup.new_group import NewGroup, force_new_group, mint, raise_tokens
 from coord._backends.backup.survey import Survey, survey
 from coord._backends.control.errors import OK, USAGE, CommandError
-from coord._consensus.machine.commands import set_epoch
 from coord._consensus.storage.offline import StoppedDirectory, open_stopped
 from coord.cli.control import data_dir_variable
 from coord.cli.output import print_json, printable
@@ -64,7 +63,7 @@ def recover(args: argparse.Namespace) -> int:
         if not args.dry_run:
             _confirm(found.group, args.yes_i_know)
             copy = "" if args.no_backup else _keep_copy(stopped, args.backup)
-            done = force_new_group(stopped, found, mint(), set_epoch(next_epoch(found.replayed.machine.epoch)))
+            done = force_new_group(stopped, found, mint(), raise_tokens(found.replayed.machine))
             _print(args, _result_lines(done, copy), {**_result_row(done), "copy": copy or None})
     finally:
         stopped.close()

@@ -45,8 +45,9 @@ def finish_recovery(
         if stopped.identity != identity:
             return  # another process on this host acquired the directory lock first
         found = survey(stopped)
+        machine = found.replayed.machine
         try:
-            close_gate = gate_command(found.replayed.machine, wall_clock(), session_ttl, recovered=True)
+            close_gate = gate_command(machine, wall_clock(), session_ttl, protocol=machine.protocol, recovered=True)
         except ValueError as error:
             raise ConfigurationError(f"Cannot recover group {found.group!r}. {error}") from error
         # The last step of this call stores the new group number, which makes the recovery promise obsolete.

@@ -7,6 +7,7 @@ The group number is new, so that a member of the old group is never mistaken for
 from __future__ import annotations
 
 import random
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from hashlib import sha256
@@ -21,7 +22,7 @@ from coord._consensus.machine.state_snapshot import StateCapture, read_state
 from coord._consensus.raft.membership import FIRST_PROTOCOL, Membership, membership_of
 from coord._consensus.raft.messages import SnapshotMeta
 from coord._consensus.storage.offline import StoppedDirectory
-from coord._member.epoch import initial_epoch
+from coord._member.epoch import restore_command
 
 #: A new group's log starts this many entries after the old group's last known entry. The gap must exceed what the old
 #: group can have written since, because clients may have seen those revisions and they must not be reused.
@@ -77,26 +78,21 @@ def force_new_group(
     return NewGroup(meta, found.name, replayed.machine.epoch, before)
 
 
-def next_epoch(epoch: int) -> int:
-    """Return a new token epoch that is higher than `epoch`.
+def raise_tokens(machine: Machine, wait: int = 0) -> bytes:
+    """Return the `restore_command` for a group that continues from the state of `machine` now.
 
-    It is also higher than the epoch of any group that was created before the current minute.
-
-    Raises CommandError if the epochs are exhausted, which only a wrong clock can cause.
+    Raises CommandError if the tokens are exhausted, which only a wrong clock can cause.
     """
-    following = max(epoch + 1, initial_epoch() + 1)
-    if following > commands.EPOCH_MAX:
-        raise CommandError(
-            f"Cannot issue fencing tokens above epoch {epoch}, because the highest epoch is {commands.EPOCH_MAX}. "
-            "Check this machine's clock."
-        )
-    return following
+    try:
+        return restore_command(time.time(), machine.token, machine.protocol, wait)
+    except ValueError as error:
+        raise CommandError(str(error)) from error
 
 
 def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes, id_prefix: int = 0) -> StateCapture:
     """Return the initial state of a new group, given the old group's last state in `machine`.
 
-    The index advances by `gap` entries, the command `set_epoch` raises the epoch, and every session ends. Ordinary log
+    The index advances by `gap` entries, the command `set_epoch` raises the tokens, and all sessions end. Ordinary log
     commands make these changes, so the result is the same on every machine. Sessions expire and their ephemeral keys
     are deleted. A held lock stays unavailable for its lock-delay, because its holder may still be running.
 
@@ -104,12 +100,18 @@ def derive_initial_state(machine: Machine, term: int, gap: int, set_epoch: bytes
     group's transactions are not mistaken for the new group's.
     """
     machine.transactions.id_prefix = id_prefix
-    index, time, old_epoch = machine.applied_index + gap, machine.time, machine.epoch
-    machine.skip(index, time)
+    index = machine.applied_index + gap
+    old_base = machine.token_base
+    machine.skip(index, machine.time)
     for payload in _initial_commands(machine, term, set_epoch):
         index += 1
-        machine.apply(index, term, time, payload)
-    assert not machine.sessions and machine.epoch > old_epoch
+        machine.apply(index, term, machine.time, payload)
+    assert not machine.sessions and machine.token_base > old_base
+    return without_history(machine)
+
+
+def without_history(machine: Machine) -> StateCapture:
+    """Return the state of `machine`, with the revision of its config map raised to its log index."""
     state = read_state(machine.capture().chunks())
     # The new group does not know the changes before this index. The store begins here, so that a watch from an older
     # revision fails with Compacted instead of waiting.

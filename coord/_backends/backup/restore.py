@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from hashlib import blake2b
 
-from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, describe, mint, next_epoch
+from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, describe, mint, raise_tokens
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine import commands
 from coord._consensus.machine.roster import Roster
@@ -18,6 +18,7 @@ from coord._consensus.raft.messages import HardState, SnapshotMeta
 from coord._consensus.storage.directory import StoredIdentity
 from coord._consensus.storage.offline import make_directory
 from coord._consensus.wire import version as protocol
+from coord._member.epoch import initial_epoch
 
 #: How many groups can be restored from one backup. The index gaps of all attempts must fit in a token's log index.
 ATTEMPTS_MAX = 99
@@ -27,7 +28,8 @@ ATTEMPTS_MAX = 99
 class RestoredGroup:
     """A group that is restored from a backup.
 
-    With several members, every field except `epoch` is deterministic, so the members agree without communicating.
+    With several members, every field except `epoch` and `token_command` is deterministic, so the members agree without
+    communicating.
     """
 
     group: str
@@ -35,6 +37,8 @@ class RestoredGroup:
     chunks: list[bytes]
     #: A member that is restored now raises the epoch to this value if it becomes the first leader.
     epoch: int
+    #: Raises the tokens further, to the exact time of the restore, if the backup's protocol version allows it.
+    token_command: bytes
 
     @property
     def _has_id_prefix(self) -> bool:
@@ -61,15 +65,17 @@ class RestoredGroup:
         """Create the data directory of member `name`. See `make_directory` for the errors.
 
         All members start with the same snapshot. Each member's log then has its own uncommitted entry, which raises the
-        epoch to the minute in which the directory was created. The first leader's entry replaces those of the other
-        members. Tokens are therefore higher than those of any group restored from the same backup in an earlier minute,
+        tokens to the time at which the directory was created. The first leader's entry replaces those of the other
+        members. Tokens are therefore higher than those of any group that was restored from the same backup earlier,
         even on an unrelated machine. Each of these entries has a distinct term, lower than that of any election.
 
-        Groups restored from copies of one backup can have the same group number. A second entry therefore sets a random
+        Groups restored from copies of one backup can have the same group number. Another entry therefore sets a random
         prefix for transaction ids. Here too, the first leader's entry wins.
         """
         meta, names = self.meta, sorted(self.meta.membership.members)
         entries = [encode_entry(commands.set_epoch(self.epoch))]
+        if protocol.active("exact epochs", meta.membership.protocol):
+            entries.append(encode_entry(self.token_command))
         if self._has_id_prefix:
             entries.append(encode_entry(commands.set_id_prefix(mint())))
         term = meta.term + 1 + names.index(name)
@@ -94,6 +100,8 @@ def plan_restore(
     epoch = machine.epoch + attempt
     if epoch > commands.EPOCH_MAX:
         raise CommandError(f"Cannot issue fencing tokens above epoch {machine.epoch}, because no epochs are left.")
+    token_command = raise_tokens(machine)
+    first_epoch = max(epoch, initial_epoch() + 1)
     cut = derive_initial_state(machine, term + 1, attempt * INDEX_GAP, commands.set_epoch(epoch))
     parts = [digest, group, str(attempt), *(f"{name}={peers[name]}" for name in sorted(peers))]
     framed = b"".join(len(part.encode()).to_bytes(4, "little") + part.encode() for part in parts)
@@ -101,4 +109,4 @@ def plan_restore(
     if len(peers) == 1:
         number = mint()  # a single member need not agree with others, so the number can be random
     membership = replace(membership_of(peers), group_number=number, protocol=version)
-    return RestoredGroup(group, describe(cut, term + 1, membership), list(cut.chunks()), next_epoch(epoch - 1))
+    return RestoredGroup(group, describe(cut, term + 1, membership), list(cut.chunks()), first_epoch, token_command)

@@ -7,13 +7,11 @@ grants a lock. The group keeps its number, so clients of every release see only 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import closing
 
-from coord._backends.backup.new_group import force_new_group, mint, next_epoch
+from coord._backends.backup.new_group import force_new_group, mint, raise_tokens
 from coord._backends.backup.survey import survey
-from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.storage import liveness, position
 from coord._consensus.storage.directory import directory_lost, take_lock
@@ -101,13 +99,11 @@ def recover_if_restored(path: str, options: Options) -> None:
             return  # another process on this host acquired the directory lock first
         found = survey(stopped)
         machine = found.replayed.machine
-        epoch = next_epoch(machine.epoch)
         # An unknown holder gets as long as a silent one: its lease, and then the default lock-delay.
         wait = 2 * max([int(options.session_ttl * NANOSECONDS), *(one.ttl for one in machine.sessions.values())])
-        if active("elastic groups", membership.protocol):
-            command = commands.close_gate(epoch, wait, int(time.time()), recovered=True)
-        else:
-            command, wait = commands.set_epoch(epoch), 0
+        if not active("elastic groups", membership.protocol):
+            wait = 0
+        command = raise_tokens(machine, wait)
         # Without a new prefix, a transaction whose commit record was lost would count as aborted.
         id_prefix = mint() if active("transaction id prefix", membership.protocol) else 0
         used = position.restored_index(path) or 0

@@ -68,6 +68,7 @@ def _describe(holder: HoldRecord, facts: LockFacts) -> dict[str, Any]:
         "owner": shown(holder.owner),
         "session": f"{holder.session:016x}",
         "token": holder.token,
+        "revision": holder.granted,
         "slot": holder.slot,
         "held_s": max(0, facts.time - holder.granted_at) / NANOSECONDS,
         **({"cached": True} if (holder.session, holder.request) in facts.cached else {}),

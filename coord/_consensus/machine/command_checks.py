@@ -20,6 +20,7 @@ from coord._consensus.machine.commands import (
     ADDRESS_BYTES_MAX,
     ANY,
     ANY_VERSION,
+    BEGIN_EPOCH,
     BRANCH,
     BRANCHES_MAX,
     CACHE,
@@ -81,6 +82,7 @@ from coord._consensus.machine.commands import (
     is_text,
 )
 from coord._consensus.machine.limits import read_limits
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.roster import read_roster
 
 _COMPARES_OF_VERSION_2 = frozenset((COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE))
@@ -240,6 +242,13 @@ def _check_close_gate(command: Command) -> None:
     _, epoch, wait, unix_time, recovered = command
     _need(is_number(epoch, 1, EPOCH_MAX), "epoch")
     _need(is_number(wait, 1) and is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
+
+
+def _check_begin_epoch(command: Command) -> None:
+    _need(len(command) == 5, "epoch")
+    _, token, wait, unix_time, recovered = command
+    _need(is_number(token, 1, EPOCH_MAX << EPOCH_SHIFT), "token")
+    _need(is_number(wait, 0) and is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
 
 
 def _check_limit_ttl(command: Command) -> None:
@@ -465,6 +474,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     SET_ROSTER: _check_roster,
     SET_ID_PREFIX: _check_id_prefix,
     CLOSE_GATE: _check_close_gate,
+    BEGIN_EPOCH: _check_begin_epoch,
     LIMIT_TTL: _check_limit_ttl,
     CLOSE_SESSION: _check_close,
     PUT: _check_put,

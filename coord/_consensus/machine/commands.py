@@ -18,6 +18,7 @@ from coord._consensus.machine.values import pack
 # Operation numbers never change, because logs contain them. 48 to 79 belong to the lock table.
 OPEN_SESSION, EXPIRE_SESSION, TICK, SET_LIMITS, REPORT_HASH, SET_EPOCH, SET_ROSTER = 1, 2, 3, 4, 5, 6, 7
 SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL = 8, 9, 10
+BEGIN_EPOCH = 11
 CLOSE_SESSION = 16
 PUT, DELETE, TRANSACTION = 32, 33, 34
 COMMIT, RESOLVE, ACKNOWLEDGE = 35, 36, 37
@@ -35,6 +36,7 @@ SINCE: dict[int, int] = dict.fromkeys(
     (COMMIT, RESOLVE, ACKNOWLEDGE, SET_ROSTER, RENEW_KEY, DELETE_PREFIX, ACQUIRE_FOR, RENEW_HOLD, MOVE), 2
 ) | dict.fromkeys((REPORT_BRANCH, SET_ID_PREFIX, CLOSE_GATE, LIMIT_TTL), 3)
 SINCE |= dict.fromkeys((CACHE, UNCACHE, RECALL, REVOKE), 4)
+SINCE[BEGIN_EPOCH] = 6
 
 #: Kinds of compare in a transaction. The last three were added in version 2.
 COMPARE_REVISION, COMPARE_HOLD, COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE = 1, 2, 3, 4, 5
@@ -150,6 +152,15 @@ def close_gate(epoch: int, wait: int, unix_time: int, recovered: bool = False) -
     is false. `unix_time`, in seconds, is kept for monitoring.
     """
     return pack((CLOSE_GATE, epoch, wait, unix_time, recovered))
+
+
+def begin_epoch(token: int, wait: int = 0, unix_time: int = 0, recovered: bool = False) -> bytes:
+    """Continue the fencing tokens from `token`, or skip one if they are already higher. Requires protocol version 6.
+
+    Sessions and holds are kept. A `wait` suspends lock grants for at least that many nanoseconds. With a `wait`, the
+    command does nothing if an epoch is already set and `recovered` is false. `unix_time` is as in `close_gate`.
+    """
+    return pack((BEGIN_EPOCH, token, wait, unix_time, recovered))
 
 
 def limit_ttl(ttl: int) -> bytes:

@@ -11,7 +11,7 @@ from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.hold_ttls import Ttl
 from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.lock_table import EPOCH_SHIFT, HoldRecord, LockRecord, LockTable, Waiting
+from coord._consensus.machine.lock_table import HoldRecord, LockRecord, LockTable, Waiting
 from coord._consensus.machine.recalls import CacheState
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
@@ -206,7 +206,7 @@ def _downgrade(table: LockTable, session: SessionRecord, index: int, now: int, c
         return replies.NOT_HELD_REPLY
     if hold.shared or lock.permits != 1:
         return replies.NOT_HELD_REPLY
-    shared = hold._replace(shared=True, token=(table.epoch << EPOCH_SHIFT) + index)
+    shared = hold._replace(shared=True, token=table.token_base + index)
     table.replace_hold(lock, shared)
     table.pump(lock, index, now)
     return replies.GRANTED, shared.token, shared.slot

@@ -19,7 +19,8 @@ from coord._consensus.machine.gate import NO_GATE
 from coord._consensus.machine.hold_ttls import HoldTtls, RequestId
 from coord._consensus.machine.recalls import RECALL_NANOSECONDS, CacheState
 
-#: A fencing token is the epoch followed by this many bits for the log index of the grant. It is always below 2**63.
+#: A fencing token is the epoch, shifted by this many bits, plus an offset and the log index of the grant. It is always
+#: below 2**63.
 EPOCH_SHIFT = 39
 
 #: Events for a request. GONE: it no longer holds or waits. CHANGED: its hold has a new value or mode, or was cached,
@@ -199,14 +200,14 @@ class LockTable:
         "_sum",
         "_touched",
         "_waits",
-        "epoch",
         "gate",
+        "token_base",
         "ttls",
     )
 
     def __init__(self, epoch: int = 0) -> None:
-        #: The prefix of every fencing token. No lock is granted while it is 0.
-        self.epoch = epoch
+        #: A grant's token is this number plus its log index. No lock is granted while it is 0.
+        self.token_base = epoch << EPOCH_SHIFT
         self.gate = NO_GATE
         self.ttls = HoldTtls()
         self._locks: dict[str, LockRecord] = {}
@@ -226,7 +227,17 @@ class LockTable:
     @property
     def granting(self) -> bool:
         """Whether locks can currently be granted. This requires that an epoch is set and that the lock gate is open."""
-        return self.epoch != 0 and not self.gate.opens_at
+        return self.token_base != 0 and not self.gate.opens_at
+
+    @property
+    def epoch(self) -> int:
+        """The high bits of `token_base`."""
+        return self.token_base >> EPOCH_SHIFT
+
+    @property
+    def token_offset(self) -> int:
+        """The low bits of `token_base`. They are 0 before protocol version 6."""
+        return self.token_base % (1 << EPOCH_SHIFT)
 
     def hold(self, session: int, request: int) -> HoldRecord | None:
         """Return the `HoldRecord` of a granted request, or None if the request has not been granted."""
@@ -364,7 +375,7 @@ class LockTable:
         name = lock.name
         # Shared holds have one token: a higher one for a new reader would fence off the present readers.
         joins = shared and lock.holders
-        token = lock.first_holder().token if joins else (self.epoch << EPOCH_SHIFT) + index
+        token = lock.first_holder().token if joins else self.token_base + index
         hold: HoldRecord = tuple.__new__(
             HoldRecord, (name, session, request, owner, shared, slot, token, delay, value, now, index)
         )
@@ -595,7 +606,8 @@ class LockTable:
         """Take over the contents of `other`, which must not be used afterwards. Differences are reported as events."""
         self._events.extend(self._differences(other))
         self._locks, self._expiry, self._sum, self._touched = other._locks, other._expiry, other._sum, other._touched
-        self.epoch, self.gate = other.epoch, other.gate
+        self.token_base = other.token_base
+        self.gate = other.gate
         self.ttls, self._recalls = other.ttls, other._recalls
         self._holds = other._holds
         self._waits = other._waits

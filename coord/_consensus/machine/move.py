@@ -12,6 +12,7 @@ from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN, Command
 from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.machine.lock_commands import empty_queues
+from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import ENDING
 from coord._consensus.machine.shared_state import SharedState
@@ -82,7 +83,9 @@ def step(state: SharedState, move: Move, index: int, command: Command) -> Move:
 
 
 def reply(state: SharedState, move: Move, index: int, roster_epoch: int) -> Reply:
-    return replies.OK, index, 0, *MoveProgress(*move, state.locks.epoch, state.time, roster_epoch, *_awaited(state))
+    # With an offset, the log index can carry over into the epoch's bits.
+    epoch = (state.locks.token_base + index) >> EPOCH_SHIFT
+    return replies.OK, index, 0, *MoveProgress(*move, epoch, state.time, roster_epoch, *_awaited(state))
 
 
 def is_refused(state: SharedState, command: Command) -> bool:

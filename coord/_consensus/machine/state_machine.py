@@ -96,6 +96,16 @@ class Machine(SharedState):
         """The prefix of every fencing token. It is 0 until it is first set, and no lock is granted until then."""
         return self.locks.epoch
 
+    @property
+    def token_base(self) -> int:
+        """A grant's token minus its log index. Unlike `epoch`, it rises with every recovery."""
+        return self.locks.token_base
+
+    @property
+    def token(self) -> int:
+        """The highest fencing token that can have been granted so far."""
+        return self.locks.token_base + self.applied_index
+
     def has_session(self, session: int) -> bool:
         """Return whether `session` is live."""
         return session in self.session_table.live

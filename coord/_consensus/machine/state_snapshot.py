@@ -37,6 +37,10 @@ Format 5 is written only while a lock is cached, which needs protocol version 4.
 
     cache        lock, the fields of `CacheState`                      by lock
 
+Format 6 is written only if the tokens have an offset, which needs protocol version 6. It adds::
+
+    token offset number
+
 The order is fixed and the change history is omitted, so all members produce identical snapshots at a given log index.
 The reader validates every field and then the state hash.
 """
@@ -68,9 +72,10 @@ from coord._consensus.machine.sessions import ENDED_MAX, SessionRecord, SessionT
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, IN_DOUBT, INTENT, Decision, TransactionTable
 
 MAGIC = b"coord state"
-FORMAT_VERSION = 5
+FORMAT_VERSION = 6
 #: The older formats, which are still written for states that fit them.
 PLAIN_FORMAT, PROTOCOL_2_FORMAT, PROTOCOL_3_FORMAT = 2, 3, 4
+PROTOCOL_4_FORMAT = 5
 #: The approximate size of a chunk. It is small enough that encoding one does not stall the application's threads.
 CHUNK_BYTES = 256 << 10
 #: The longest frame that is accepted: a chunk, and one more row with the largest value in it.
@@ -111,9 +116,11 @@ class MachineState:
     @property
     def format(self) -> int:
         """The oldest format that can represent this state."""
+        if self.locks.token_offset:
+            return FORMAT_VERSION
         ttls = self.locks.ttls
         if any(lock.cache for lock in self.locks.records()) or any(map(ttls.is_revoked, ttls.records)):
-            return FORMAT_VERSION
+            return PROTOCOL_4_FORMAT
         if self.transactions.needs_version_3 or self.locks.gate != NO_GATE:
             return PROTOCOL_3_FORMAT
         return PLAIN_FORMAT if self.is_plain else PROTOCOL_2_FORMAT
@@ -133,6 +140,8 @@ class MachineState:
         )
         if self.locks.gate != NO_GATE:
             row += (self.locks.gate,)
+        if self.locks.token_offset:
+            row += (self.locks.token_offset,)
         move = () if self.move == NO_MOVE else self.move
         return state_digest(row if self.is_plain else (*row, self.transactions.digest(), self.roster, *move))
 
@@ -160,6 +169,8 @@ class StateCapture:
         if state.locks.gate != NO_GATE:
             self._more.append(("gate", *state.locks.gate))
         self._more += sorted(("cache", lock.name, *lock.cache) for lock in state.locks.records() if lock.cache)
+        if state.locks.token_offset:
+            self._more.append(("token offset", state.locks.token_offset))
         counts = (
             len(self._sessions),
             sum(len(replies) for _, replies in self._sessions),
@@ -271,6 +282,8 @@ def _read(source: _ChunkReader, yield_gil: Callable[[], None], *, format: int) -
         _check(type(row) is tuple and len(row) > 0 and type(row[0]) is str and row[0] in _KINDS, "row type")
         _KINDS[row[0]](state, row[1:], rows)
     _check(all(one.delays or one.holders or one.queue or one.pins for one in locks.records()), "lock (unused)")
+    holds = (hold for lock in locks.records() for hold in lock.holders.values())
+    _check(all(hold.token <= locks.token_base + index for hold in holds), "token")
     if state.digest() != state_hash:
         raise DamagedState(f"the contents hash to {state.digest():#x}, but the header specifies {state_hash:#x}")
     _check(format == state.format, "format version")
@@ -425,7 +438,7 @@ def _read_locks(
         locks[name] = _PartialLock(permits, {}, [], [])
         previous = name
     _read_delays(rows, counts[1], locks, time)
-    _read_holds(rows, counts[2], locks, sessions, (index, time, epoch))
+    _read_holds(rows, counts[2], locks, sessions, (index, time))
     _read_waiting(rows, counts[3], locks, sessions, (index, time))
     table = LockTable(epoch)
     for name, lock in locks.items():
@@ -472,9 +485,9 @@ def _read_holds(
     count: int,
     locks: dict[str, _PartialLock],
     sessions: dict[int, SessionRecord],
-    now: tuple[int, int, int],
+    now: tuple[int, int],
 ) -> None:
-    index, time, epoch = now
+    index, time = now
     taken: dict[tuple[str, int], HoldRecord] = {}
     previous = ""
     for row in _take(rows, count, 10, "hold"):
@@ -483,7 +496,7 @@ def _read_holds(
         session = _read_request(id, request, name, sessions)
         _check(type(shared) is bool and (not shared or lock.permits == 1), "lock mode")
         _check(is_number(slot, 0, lock.permits - 1), "lock slot")
-        _check(is_number(token, 1 << EPOCH_SHIFT, (epoch << EPOCH_SHIFT) + index), "token")
+        _check(is_number(token, 1 << EPOCH_SHIFT), "token")
         _check(is_number(delay, 0, commands.LOCK_DELAY_MAX) and commands.is_lock_value(value), "hold")
         _check(is_number(granted_at, 0, time) and is_number(granted, 1, index), "lock grant")
         hold = HoldRecord(name, id, request, session.owner, shared, slot, token, delay, value, granted_at, granted)
@@ -598,6 +611,12 @@ def _read_gate(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     state.locks.gate = Gate(*row)
 
 
+def _read_token_offset(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
+    _check(len(row) == 1 and is_number(row[0], 1, (1 << EPOCH_SHIFT) - 1), "token offset")
+    _check(state.locks.epoch != 0 and not state.locks.token_offset, "token offset")
+    state.locks.token_base += row[0]
+
+
 def _read_cache(state: MachineState, row: _Row, rows: Iterator[Any]) -> None:
     _check(len(row) == 1 + len(CacheState._fields) and type(row[0]) is str, "lock cache")
     lock, cache = state.locks.record(row[0]), CacheState(*row[1:])
@@ -621,4 +640,5 @@ _KINDS: dict[str, Callable[[MachineState, _Row, Iterator[Any]], None]] = {
     "move": _read_move,
     "gate": _read_gate,
     "cache": _read_cache,
+    "token offset": _read_token_offset,
 }

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.wire.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, number_in, summarize
 
 
@@ -22,11 +21,8 @@ class JobHolder(NamedTuple):
     token: int
     #: Seconds since the grant.
     held: float
-
-    @property
-    def revision(self) -> int:
-        """The revision of the grant. Only records that were written later can belong to this hold."""
-        return self.token & ((1 << EPOCH_SHIFT) - 1)
+    #: The revision of the grant. Only records that were written later can belong to this hold.
+    revision: int
 
 
 class StoredRun(NamedTuple):

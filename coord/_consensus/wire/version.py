@@ -36,6 +36,7 @@ features: dict[str, int] = {
     "paused jobs": 4,
     "referrals": 5,
     "long holds": 5,
+    "exact epochs": 6,
 }
 
 

@@ -209,5 +209,5 @@ class CoordinatorStore:
 def _holder_in(facts: LockFacts) -> JobHolder | None:
     for hold in facts.holders:
         held = max(0, facts.time - hold.granted_at) / NANOSECONDS
-        return JobHolder(shown(hold.owner), hold.session, hold.token, held)
+        return JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
     return None

@@ -217,6 +217,16 @@ COMMANDS_OF[4] = [
         (58, ONE, 8, 0, "l", ONE, (EPOCH << 39) + 3, False),
     ),
 ]
+COMMANDS_OF[6] = [
+    ("begin epoch", make.begin_epoch((EPOCH << 39) + 1000), (11, (EPOCH << 39) + 1000, 0, 0, False)),
+    ("open session", make.open_session(ONE, "a", 7, 10 * SECOND), (1, ONE, "a", 7, 10 * SECOND, 0, False)),
+    ("acquire", *_attempt(1)),
+    (
+        "begin epoch, with a wait",
+        make.begin_epoch(1, SECOND, 1_800_000_000, True),
+        (11, 1, SECOND, 1_800_000_000, True),
+    ),
+]
 
 
 def time_of(index: int) -> int:

@@ -120,7 +120,9 @@ def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
         assert command_checks.decode(bytes.fromhex(written), version) == decoded
 
 
-@pytest.mark.parametrize(("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt"), (4, "state_v5.txt")])
+@pytest.mark.parametrize(
+    ("version", "name"), [(2, "state_v3.txt"), (3, "state_v4.txt"), (4, "state_v5.txt"), (6, "state_v6.txt")]
+)
 def test_the_state_of_a_protocol_version(version: int, name: str, rewrite: bool) -> None:
     *_, (machine, _) = samples.replay(version)
     _, data = from_text(agrees(name, to_text("state", b"".join(machine.capture().chunks())), rewrite))

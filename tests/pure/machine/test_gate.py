@@ -177,6 +177,9 @@ def test_protocol_2_has_no_gate(command):
         (commands.CLOSE_GATE, 1, 0, 1, False),
         (commands.CLOSE_GATE, 1, 1, -1, False),
         (commands.CLOSE_GATE, 1, 1, 1, 1),
+        (commands.BEGIN_EPOCH, 1, 1, 1),
+        (commands.BEGIN_EPOCH, (commands.EPOCH_MAX << 39) + 1, 1, 1, False),
+        (commands.BEGIN_EPOCH, 1, -1, 1, False),
         (commands.LIMIT_TTL,),
         (commands.LIMIT_TTL, -1),
         (commands.LIMIT_TTL, 1.0),
@@ -188,10 +191,13 @@ def test_bad_commands_are_rejected(fields):
 
 
 def plan(now: float, session_ttl: float = 10.0, epoch: int = 0, ttl_max: int = 0) -> tuple[int, float]:
-    """Return the epoch and the seconds of waiting that a group chooses at Unix time `now`."""
+    """Return the epoch and the seconds of waiting that a group of protocol version 5 chooses at Unix time `now`."""
     machine = Machine()
-    machine.locks.epoch, machine.locks.gate = epoch, Gate(ttl_max * NANOSECONDS)
-    _, epoch, wait, _, _ = command_checks.decode(gate_command(machine, now, session_ttl, recovered=bool(epoch)))
+    machine.locks.token_base = epoch << 39
+    machine.locks.gate = Gate(ttl_max * NANOSECONDS)
+    _, epoch, wait, _, _ = command_checks.decode(
+        gate_command(machine, now, session_ttl, protocol=5, recovered=bool(epoch))
+    )
     return epoch, wait / NANOSECONDS
 
 
@@ -213,7 +219,7 @@ def test_a_recovery_outlasts_a_session_above_the_leaders_limit():
     locks.apply(commands.limit_ttl(10 * NANOSECONDS))
     open_session(locks, 300 * NANOSECONDS, owner="new-member")
     locks.hold(CLIENT)
-    _, _, wait, _, _ = command_checks.decode(gate_command(locks.machine, MINUTE, 10.0, recovered=True))
+    _, _, wait, _, _ = command_checks.decode(gate_command(locks.machine, MINUTE, 10.0, protocol=6, recovered=True))
     assert wait == 300 * NANOSECONDS
 
 
@@ -225,8 +231,8 @@ def test_a_group_that_starts_after_a_grant_has_a_higher_epoch(milliseconds, skew
 
 
 def test_a_wrong_clock_neither_blocks_locks_forever_nor_passes_unnoticed(caplog):
-    assert plan(0) == (1, 190)
-    assert plan(MINUTE, epoch=2_000_000) == (2_000_001, 190)
+    assert plan(0) == (1, 10)
+    assert plan(MINUTE, epoch=2_000_000) == (2_000_001, 10)
     logs.flush(60)
     assert caplog.text.count("ahead of this machine's clock") == 2
     with pytest.raises(ValueError, match="Check this machine's clock"):

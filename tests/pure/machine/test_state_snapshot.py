@@ -440,7 +440,7 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
     [
         (b"", "is truncated"),
         (b"x" * 100, "has the wrong magic number"),
-        (framed([1], version=FORMAT_VERSION + 1), "format version 6; this release reads 2, 3, 4, 5"),
+        (framed([1], version=FORMAT_VERSION + 1), "format version 7; this release reads 2, 3, 4, 5, 6"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\xff\xff\xff\xff", "too long: 4294967295 bytes"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\xc1", "not valid msgpack"),
         (MAGIC + bytes([FORMAT_VERSION]) + b"\x01\x00\x00\x00\x05", "invalid frame"),

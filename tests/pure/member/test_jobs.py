@@ -35,7 +35,9 @@ class Member:
     def grant(self, name="bill"):
         """Grant the job's lock, in a revision of its own."""
         self.write({"lock": encode_value(name)})
-        hold = SimpleNamespace(owner="a~1", session=1, token=(7 << EPOCH_SHIFT) + self.store.revision, granted_at=0)
+        hold = SimpleNamespace(
+            owner="a~1", session=1, token=(7 << EPOCH_SHIFT) - 1, granted=self.store.revision, granted_at=0
+        )
         self.held[name] = SimpleNamespace(name=f"once:{name}", holders={1: hold})
 
     def read(self, path, linearizable=False):

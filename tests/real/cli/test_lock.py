@@ -112,6 +112,7 @@ def test_ls(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     (held,) = lock.pop("holders")
     assert lock == {"name": "ls/a", "mode": "exclusive", "permits": 1, "waiting": 1, "delayed_s": 0.0}
     assert held.pop("held_s") >= 0
+    assert 0 < held.pop("revision") < held["token"]
     assert int(held.pop("session"), 16) > 0
     assert held == {"owner": "node", "token": token, "slot": 0}
     header, row = output("lock", "ls", "ls/", *at).splitlines()

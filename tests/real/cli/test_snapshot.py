@@ -16,7 +16,7 @@ import pytest
 import coord
 from cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from cli.test_recover import token_of, wait_for_leader
-from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, next_epoch
+from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, raise_tokens
 from coord._backends.backup.restore import plan_restore
 from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
 from coord._backends.control.state_export import BackupMetadata
@@ -126,11 +126,11 @@ def test_a_new_group_is_the_same_wherever_it_is_made() -> None:
     assert one.epoch in (initial_epoch(), initial_epoch() + 1), "the minute it was made in, and one"
 
 
-def test_the_next_epoch_is_above_the_last_whatever_the_clock_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coord._backends.backup.new_group.initial_epoch", lambda: 100)
-    assert [next_epoch(epoch) for epoch in (0, 99, 100, 101, 5000)] == [101, 101, 101, 102, 5001]
+def test_a_restore_fails_if_no_higher_token_is_left() -> None:
+    machine = Machine()
+    machine.apply(1, 1, 0, commands.set_epoch(commands.EPOCH_MAX))
     with pytest.raises(CommandError, match="Check this machine's clock"):
-        next_epoch(commands.EPOCH_MAX)
+        raise_tokens(machine)
 
 
 # Files.
@@ -393,7 +393,7 @@ def test_members_restored_at_different_times_get_different_terms(workdir: Path) 
     terms, epochs = {}, {}
     for minute, name in enumerate(PEERS):
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr("coord._backends.backup.new_group.initial_epoch", lambda minute=minute: 1_000_000 + minute)
+            patched.setattr("coord._backends.backup.restore.initial_epoch", lambda minute=minute: 1_000_000 + minute)
             output("snapshot", "restore", saved, "-d", str(workdir / name), "--name", name, "--peers", peers)
         stopped = open_stopped(str(workdir / name), mint=lambda: 77)
         [batch] = stopped.batches

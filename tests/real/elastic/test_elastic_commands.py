@@ -63,7 +63,7 @@ def test_once_runs_in_a_group_of_one_with_a_short_ttl(tmp_path, monkeypatch):
         return [session["ttl"] for session in json.loads(done.stdout) if session["locks"]]
 
     # Start the group without its wait for the first lock.
-    monkeypatch.setattr(leader_tasks, "gate_command", lambda *_: commands.set_epoch(1))
+    monkeypatch.setattr(leader_tasks, "gate_command", lambda *_, **__: commands.set_epoch(1))
     with start(tmp_path, next(free_addresses()), voters=3) as worker:
         worker.config["key"] = 1
         with worker.lock("first", timeout=MAX_WAIT):

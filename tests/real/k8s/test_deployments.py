@@ -41,7 +41,7 @@ NO_FIRST_WAIT = """
 from coord._consensus.machine import commands
 from coord._member import leader_tasks
 
-leader_tasks.gate_command = lambda *_: commands.set_epoch(1)
+leader_tasks.gate_command = lambda *_, **__: commands.set_epoch(1)
 """
 
 

@@ -2,10 +2,9 @@
 
 import pytest
 
-from coord._backends.backup.new_group import force_new_group, next_epoch
+from coord._backends.backup.new_group import force_new_group, raise_tokens
 from coord._backends.backup.survey import survey
 from coord._backends.member_config import check_seeds
-from coord._consensus.machine.commands import set_epoch
 from coord._consensus.raft.membership import ADD, REMOVE
 from coord._consensus.storage.offline import open_stopped
 from coord._member.membership_requests import MembershipRequest
@@ -68,7 +67,7 @@ class Machines(Simulation):
     def recover(self, name):
         stopped = open_stopped(DATA, mint=lambda: 7, files=self.down(name).disks[name], segment_bytes=4096)
         found = survey(stopped)
-        force_new_group(stopped, found, 7, set_epoch(next_epoch(found.replayed.machine.epoch)))
+        force_new_group(stopped, found, 7, raise_tokens(found.replayed.machine))
         stopped.close()
         return self
 

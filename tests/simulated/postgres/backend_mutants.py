@@ -114,7 +114,9 @@ MUTANTS = {
     "a failover keeps the epoch's tokens": Mutant(
         "",
         "falling token",
-        Edit(LogState, "_begin_epoch", "self._leases_end = ", "machine.locks.epoch = 1; self._leases_end = "),
+        Edit(
+            LogState, "_begin_epoch", "self._leases_end = ", "machine.locks.token_base = 1 << 39; self._leases_end = "
+        ),
     ),
     "old rows are kept": Mutant("", "unbounded log", Edit(LogState, "keep_from", "> _CHECKPOINTS_KEPT", "> 100")),
     "polling does not slow down": Mutant(

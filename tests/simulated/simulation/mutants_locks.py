@@ -229,7 +229,7 @@ TOKENS = [
     mutant(
         "a token is the index of the request",
         "etcd and Hazelcast",
-        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "(self.epoch << EPOCH_SHIFT) + waiter.requested"),
+        (LockTable, "grant", "self.token_base + index", "self.token_base + waiter.requested"),
         profile=contended_locks,
     ),
     mutant(
@@ -241,13 +241,13 @@ TOKENS = [
     mutant(
         "tokens are without an epoch",
         "rule",
-        (LockTable, "grant", "(self.epoch << EPOCH_SHIFT) + index", "index"),
+        (LockTable, "grant", "self.token_base + index", "index"),
         profile=contended_locks,
     ),
     mutant(
         "a downgrade keeps its token",
         "rule",
-        (lock_commands, "_downgrade", "token=(table.epoch << EPOCH_SHIFT) + index", "token=token"),
+        (lock_commands, "_downgrade", "token=table.token_base + index", "token=token"),
         profile=contended_locks,
     ),
     mutant(

@@ -227,4 +227,4 @@ def test_all_golden_files_are_looked_at() -> None:
     names |= {f"commands_v{version}.txt" for version in COMMANDS_OF}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}
     names.add("postgres_v1.txt")  # see test_postgres.py
-    assert {path.name for path in HERE.glob("*.txt")} == names | {f"state_v{n}.txt" for n in (3, 4, 5)} | OF_PAXOS
+    assert {path.name for path in HERE.glob("*.txt")} == names | {f"state_v{n}.txt" for n in (3, 4, 5, 6)} | OF_PAXOS

@@ -10,6 +10,7 @@ from coord._backends.client import ClientBackend
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
 from coord._backends.postgres.engine import PostgresEngine
+from coord._backends.postgres.link import stall_seconds
 from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import PostgresView
@@ -94,7 +95,7 @@ class PostgresBackend(ClientBackend):
 
     def _make_loop(self) -> Loop:
         caller = self._caller
-        connection = Connection(self._address, caller.group)
+        connection = Connection(self._address, caller.group, stall_seconds(caller.options.session_ttl))
 
         def build(loop: Loop, rng: random.Random) -> PostgresEngine:
             engine = PostgresEngine(

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Any
 
 import psycopg
-from psycopg.pq import ExecStatus
 
 from coord._backends.postgres import sql
 from coord._backends.postgres.address import Address
+from coord._backends.postgres.dialing import Dialed
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read
 from coord._backends.postgres.login import Login, SchemaIncomplete, SchemaMissing, describe, log_in
 from coord.errors import CoordError, Unavailable
@@ -21,8 +21,14 @@ from coord.transports.poller import Poller
 _MISSING_OBJECT = psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable, psycopg.errors.UndefinedFunction
 
 
+def _carries_commands(request: Read | Fetch | None) -> bool:
+    return isinstance(request, Read) and bool(request.body) and not request.begins_epoch
+
+
 class Connection:
-    def __init__(self, address: Address, group: str) -> None:
+    def __init__(self, address: Address, group: str, seconds: float) -> None:
+        """Create a closed connection. The server ends each request within `seconds`."""
+        self._seconds = seconds
         self._address, self._group, self._poller = address, sql.literal(group), Poller()
         self.wake, self.poll = self._poller.wake, self._poller.poll
         self.problem, self.server = "this process has not connected yet", ""
@@ -30,12 +36,15 @@ class Connection:
         self.notified = self.listens = self.has_recovered = False
         self.is_schema_missing = False
         self.progress = 0
-        self._open: psycopg.Connection[Any] | None = None
+        self._open: Dialed | None = None
         #: A duplicate of the socket, because libpq closes its own after an error, while the poller still watches it.
         self._fd = -1
         self._request: Read | Fetch | None = None
-        self._results: list[sql.Result] = []
-        self._is_busy = self._is_writing = self._is_closed = False
+        #: The response to `_request`. It is withheld while a barrier is in flight.
+        self._response: Page | Fetched | None = None
+        #: An append has had no response, so its row may be visible without being on the synchronous standby.
+        self._is_in_doubt = False
+        self._is_writing = self._is_closed = False
 
     # -- `Link`
 
@@ -60,11 +69,11 @@ class Connection:
         if self._is_closed:
             login.connection.close()
             return
-        self._open, self.listens, self.has_recovered = login.connection, login.listens, login.has_recovered
-        self.refusal, self.server = None, f"{self._open.info.host}:{self._open.info.port}"
+        self._open, self.listens, self.has_recovered = login.dialed, login.listens, login.has_recovered
+        self.refusal, self.server = None, f"{login.connection.info.host}:{login.connection.info.port}"
         self.is_schema_missing = False
         try:
-            self._fd = os.dup(self._open.pgconn.socket)
+            self._fd = os.dup(login.connection.pgconn.socket)
         except OSError as error:
             self.drop(str(error))
         else:
@@ -72,37 +81,42 @@ class Connection:
 
     def send(self, request: Read | Fetch) -> None:
         assert self._open is not None, "not connected"
-        self._request, self._results, self._is_busy, self.notified = request, [], True, False
+        self._request = request
+        self.notified = False
         try:
-            self._open.pgconn.send_query(sql.statements(self._group, request).encode())
+            self._open.results.send(sql.statements(self._group, request, self._seconds))
             self._flush(self._open)
         except psycopg.Error as error:
             self.drop(describe(self._address, error))
 
     def take(self) -> Page | Fetched | None:
-        if self._request is None or self._is_busy:
+        if self._open is None or not self._open.results.is_complete:
             return None
-        request, self._request = self._request, None
-        return sql.response(request, self._results)
+        response = self._response
+        self._request = self._response = None
+        return response
 
     def drop(self, problem: str) -> None:
-        connection, self._open, self.problem = self._open, None, problem
-        self._request, self._is_busy, self._is_writing = None, False, False
+        dialed = self._open
+        self.problem = problem
+        self._is_in_doubt |= _carries_commands(self._request)
+        self._open = self._request = self._response = None
+        self._is_writing = False
         if self._fd >= 0:
             self._poller.forget(self._fd)
             os.close(self._fd)
             self._fd = -1
-        if connection is not None:
-            connection.close()
+        if dialed is not None:
+            dialed.connection.close()
 
-    def _flush(self, connection: psycopg.Connection[Any]) -> None:
-        if (is_writing := bool(connection.pgconn.flush())) != self._is_writing:
+    def _flush(self, dialed: Dialed) -> None:
+        if (is_writing := bool(dialed.connection.pgconn.flush())) != self._is_writing:
             self._is_writing = is_writing
             self._poller.watch(self._fd, self._on_ready, select.POLLIN | (select.POLLOUT if is_writing else 0))
 
     def _on_ready(self) -> None:
         assert self._open is not None, "not connected"
-        raw = self._open.pgconn
+        raw = self._open.connection.pgconn
         self.progress += 1
         try:
             if self._is_writing:
@@ -117,17 +131,19 @@ class Connection:
             self.is_schema_missing = isinstance(error, _MISSING_OBJECT)
             self.drop(describe(self._address, error))
 
-    def _collect(self, connection: psycopg.Connection[Any]) -> bool:
+    def _collect(self, dialed: Dialed) -> bool:
         """Collect the results that have arrived, and return whether none is outstanding."""
-        raw = connection.pgconn
-        while self._is_busy and not raw.is_busy():
-            if (result := raw.get_result()) is None:
-                self._is_busy = False
-            elif (status := result.status) == ExecStatus.FATAL_ERROR:
-                raise psycopg.errors.error_from_result(result)
-            elif status == ExecStatus.TUPLES_OK:
-                self._results.append([result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)])
-        return not self._is_busy
+        results = dialed.results
+        if results.collect() and self._request is not None and self._response is None:
+            self._response = page = sql.response(self._request, results.rows)
+            if self._is_in_doubt and isinstance(page, Page):
+                if page.appended and _carries_commands(self._request):
+                    self._is_in_doubt = False  # the engine has resent its commands, and this commit was confirmed
+                elif page.is_known:
+                    # The engine would report the commands in that row as successful.
+                    results.send(sql.barrier(self._group, self._seconds))
+                    self._flush(dialed)
+        return results.is_complete
 
     # -- `Transport`
 
@@ -141,10 +157,10 @@ class Connection:
 
     def abandon(self) -> None:
         self._poller.abandon()
-        if self._open is not None and not self._open.closed:
+        if self._open is not None and not self._open.connection.closed:
             # Closing sends a Terminate message, which must not reach the parent's server process.
             with open(os.devnull) as null:
-                os.dup2(null.fileno(), self._open.pgconn.socket, inheritable=False)
+                os.dup2(null.fileno(), self._open.connection.pgconn.socket, inheritable=False)
         self.drop("this process was forked")
 
     def receive(self, limit: int = 0) -> list[Any]:

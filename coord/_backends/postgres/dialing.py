@@ -18,7 +18,8 @@ import psycopg
 from psycopg import pq
 from psycopg.conninfo import make_conninfo
 
-from coord._backends.postgres.sql import Result
+from coord._backends.postgres.results import Results
+from coord._backends.postgres.sql import Result, within
 
 
 def each_server(parameters: dict[str, str]) -> Iterator[dict[str, str]]:
@@ -64,24 +65,19 @@ class Dialed:
         self.connection: psycopg.Connection[Any] = psycopg.Connection(raw)
         self.connection.autocommit = True
         self.connection.prepare_threshold = None  # a transaction pooler may not support prepared statements
+        self.results = Results(self.connection)
 
     def run(self, query: str) -> list[Result]:
-        """Run statements, and return the first row of each SELECT. After an error, close the connection."""
-        raw, rows = self._raw, list[Result]()
-        raw.send_query(query.encode())
+        """Run a transaction's statements, and return the row of each SELECT. After an error, close the connection."""
+        raw = self._raw
+        self.results.send(within(self.seconds, query))
         while raw.flush():
             self._await(select.POLLIN | select.POLLOUT)
             raw.consume_input()
-        while True:
-            while raw.is_busy():
-                self._await(select.POLLIN)
-                raw.consume_input()
-            if (result := raw.get_result()) is None:
-                return rows
-            if result.status == pq.ExecStatus.FATAL_ERROR:
-                raise psycopg.errors.error_from_result(result)
-            if result.status == pq.ExecStatus.TUPLES_OK:
-                rows.append([result.get_value(0, n) for n in range(result.nfields if result.ntuples else 0)])
+        while not self.results.collect():
+            self._await(select.POLLIN)
+            raw.consume_input()
+        return self.results.rows
 
     def is_notified_within(self, seconds: float) -> bool:
         deadline = time.monotonic() + seconds

@@ -19,8 +19,10 @@ from coord.options import Options
 
 #: A concurrent snapshot can delete the rows that follow the previous one, but not this many times in a row.
 _LOAD_ATTEMPTS = 5
-#: How long a statement waits for a lock. The server has `connect_timeout` more to respond.
-_LOCK_SECONDS = 10
+#: A statement may take this much longer than `connect_timeout`.
+_STATEMENT_SECONDS = 10
+#: A restore's transaction spans several messages. It must not keep its locks if the command freezes.
+_IDLE_LIMIT = "SET LOCAL idle_in_transaction_session_timeout = '2min';"
 
 _FACTS = """SELECT current_setting('server_version') AS version, current_setting('fsync')::boolean AS fsync,
     current_setting('max_connections')::int AS max_connections,
@@ -36,15 +38,15 @@ class Database:
         """Connect. Raises the errors of `log_in`."""
         self.address, self.group, self.literal = address, group, sql.literal(group)
         self.login = log_in(address, may_install)
-        self.login.dialed.seconds += _LOCK_SECONDS
+        self.login.dialed.seconds += _STATEMENT_SECONDS
 
     def close(self) -> None:
         self.login.connection.close()
 
     def run(self, statements: str) -> list[sql.Result]:
-        """Run `statements`, and return the first row of each SELECT."""
+        """Run `statements`, and return the row of each SELECT."""
         try:
-            return self.login.dialed.run(f"SET LOCAL lock_timeout = '{_LOCK_SECONDS}s';{statements}")
+            return self.login.dialed.run(_IDLE_LIMIT + statements)
         except psycopg.Error as error:
             raise Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.") from None
 
@@ -85,4 +87,4 @@ class Database:
         return download.result
 
     def _ask(self, request: Read | Fetch) -> Page | Fetched:
-        return sql.response(request, self.run(sql.statements(self.literal, request)))
+        return sql.response(request, self.run(sql.statements(self.literal, request, self.login.dialed.seconds)))

@@ -2,6 +2,9 @@
 
 A request is one message with complete transactions, so no transaction waits for a client that may be frozen. Such a
 message cannot have parameters. Only integers, hexadecimal digits and the percent-encoded group name enter its text.
+
+The server does not notice that a client has left while a statement waits, so every statement has a timeout. All
+settings are local to a transaction, because a pooler shares the server's session with the application.
 """
 
 from __future__ import annotations
@@ -12,11 +15,17 @@ from urllib.parse import quote
 
 from coord._backends.postgres.link import CLAIM_POSITION, Fetch, Fetched, Page, Part, Read, Row, RowId, Save
 
-#: The first row of a SELECT in text format, or an empty list if it returned none.
+#: The row of a SELECT in text format, or an empty list if it returned none.
 Result = Sequence[bytes | None]
 
 _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED;"
 _ROW_HEADER = struct.Struct(">qqi")
+#: The server gets this fraction of the client's deadline, so that its error arrives in time.
+_SERVER_SHARE = 0.9
+#: The statements of a message share its deadline. A write gets this many times as long as another statement.
+_WRITE_WEIGHT = 4
+#: Makes a SELECT's transaction deliver the warning about an unreplicated commit. SET would lengthen the response.
+_WITH_WARNINGS = "FROM set_config('client_min_messages', 'warning', true)"
 
 
 def literal(group: str) -> str:
@@ -24,30 +33,65 @@ def literal(group: str) -> str:
     return f"'{quote(group, safe='', errors='surrogatepass')}'"
 
 
-def statements(group: str, request: Read | Fetch) -> str:
-    """Return the message for `request`. `group` comes from `literal`."""
+def _timeout(kind: str, seconds: float) -> str:
+    milliseconds = int(min(max(1, seconds * _SERVER_SHARE * 1000), 2**31 - 1))
+    return f"SET LOCAL {kind}_timeout = '{milliseconds}ms';"
+
+
+def within(seconds: float, transaction: str) -> str:
+    """Return a message in which the server cancels any statement of `transaction` before it has taken `seconds`."""
+    return _timeout("lock", seconds) + _timeout("statement", seconds) + transaction
+
+
+def statements(group: str, request: Read | Fetch, seconds: float) -> str:
+    """Return the message for `request`, which the server ends within `seconds`. `group` comes from `literal`."""
     if isinstance(request, Fetch):
         position = f"AND s.position = {request.position:d}" if request.number else ""
         return (
-            f"{_BEGIN}SELECT s.position, wall, encode(body, 'hex') FROM coord.snapshot s WHERE group_name = {group} "
-            f"AND part = {request.number:d} {position} ORDER BY s.position DESC LIMIT 1;COMMIT"
+            f"SET TRANSACTION ISOLATION LEVEL READ COMMITTED;{_timeout('statement', seconds)}"
+            f"SELECT s.position, wall, encode(body, 'hex') FROM coord.snapshot s WHERE group_name = {group} "
+            f"AND part = {request.number:d} {position} ORDER BY s.position DESC LIMIT 1"
         )
+    writes = []
+    if request.body:
+        writes.append(append(group, request.after, request.body, request.begins_epoch))
+    if request.save:
+        writes.append(save(group, request.save))
+    share = seconds / (bool(request.notify) + _WRITE_WEIGHT * len(writes) + 1)
     text = ""
     if request.listen:
         text += "BEGIN;UNLISTEN *;" + "".join(f"LISTEN coord_{channel:x};" for channel in request.listen) + "COMMIT;"
     if request.notify:
-        # NOTIFY takes a server-wide lock until its commit, which must not include the append's disk flush.
-        text += "BEGIN;" + "".join(f"NOTIFY coord_{channel:x};" for channel in request.notify) + "COMMIT;"
-    if request.body:
+        # NOTIFY takes a server-wide lock until its commit, which must not include the append's disk flush. It waits
+        # for that lock during the commit, where statement_timeout does not apply.
+        notify = "".join(f"NOTIFY coord_{channel:x};" for channel in request.notify)
+        text += f"BEGIN;{_timeout('lock', share)}{notify}COMMIT;"
+    for write in writes:
         # Commit before reading. A large result for a frozen client would block the server while it holds the lock.
-        text += f"{_BEGIN}{append(group, request.after, request.body, request.begins_epoch)};COMMIT;"
-    if request.save:
-        text += f"{_BEGIN}{save(group, request.save)};COMMIT;"
+        text += f"{_BEGIN}{_timeout('statement', _WRITE_WEIGHT * share)}{write};COMMIT;"
+    text += _timeout("statement", share)
     return f"{text}SELECT * FROM coord.read({group}, {request.after.position:d}, {request.after.wall:d})"
 
 
+def barrier(group: str, seconds: float) -> str:
+    """Return a message that changes nothing, and completes once all earlier commits are on the synchronous standby.
+
+    Only a commit that has written something waits for the standby. No timeout ends that wait, so the group's lock
+    limits it to one connection.
+    """
+    return (
+        f"{_BEGIN}{_timeout('statement', seconds / 2)}{_lock(group)};"
+        "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off';"
+        f"INSERT INTO coord.snapshot VALUES (-1, 0, -1, {group}, '');"
+        f"DELETE FROM coord.snapshot s WHERE group_name = {group} AND s.position = -1;COMMIT"
+    )
+
+
 def append(group: str, after: RowId, body: bytes, begins_epoch: bool) -> str:
-    return f"SELECT coord.append({group}, {after.position:d}, {after.wall:d}, {begins_epoch}, {_bytes(body)})"
+    return (
+        f"SELECT coord.append({group}, {after.position:d}, {after.wall:d}, {begins_epoch}, {_bytes(body)}) "
+        f"{_WITH_WARNINGS}"
+    )
 
 
 def save(group: str, step: Save) -> str:
@@ -81,7 +125,7 @@ def store_claim(group: str, claim: bytes, previous: bytes | None) -> str:
 
 def _lock(group: str) -> str:
     """Return a statement that takes the same lock as the SQL function that appends a row."""
-    return f"SELECT pg_advisory_xact_lock(1668247410, hashtext({group}))"
+    return f"SELECT pg_advisory_xact_lock(1668247410, hashtext({group})) {_WITH_WARNINGS}"
 
 
 def response(request: Read | Fetch, results: Sequence[Result]) -> Page | Fetched:

@@ -71,4 +71,4 @@ def test_a_backup_and_a_restore_have_a_deadline(connect, url, group, frozen_at, 
     assert run("snapshot", "save", str(backup), "--endpoints", url, "--group", group).returncode == 0
     restore = "snapshot", "restore", str(backup), "--group"
     assert "Nothing was restored" in frozen_at("coord.save(", *restore, f"{group}-1")
-    assert "may have been restored" in frozen_at("s';COMMIT", *restore, f"{group}-2")
+    assert "may have been restored" in frozen_at("';COMMIT", *restore, f"{group}-2")

@@ -141,8 +141,9 @@ def test_a_silent_server_is_skipped(postgres, connect):
 def test_a_query_of_the_login_has_a_deadline(account):
     with databases.connect("psycopg", account.server.port, account.name) as frozen_installer:
         frozen_installer.execute("SELECT pg_advisory_xact_lock(1668247410, 0)")
-        with pytest.raises(coord.Unavailable, match="did not respond within 1 s"):
+        with pytest.raises(coord.Unavailable, match=r"timeout|did not respond within 1 s"):
             login.log_in(parse(f"{account.url}?connect_timeout=1"), may_install=True)
+        until(lambda: not account.connections(), "the server has ended the statement")
 
 
 def test_a_server_that_is_down_is_retried_and_named_in_the_error(postgres_template):

@@ -118,7 +118,7 @@ def test_a_reader_that_missed_the_snapshot_cannot_read_or_append(old, at, url, g
     output("snapshot", "restore", old[0], *at)
     request = Read(RowId(), body=b"first row", begins_epoch=True)
     with closing(direct.Database(parse(url), group)) as database:
-        page = sql.response(request, database.run(sql.statements(database.literal, request)))
+        page = sql.response(request, database.run(sql.statements(database.literal, request, MAX_WAIT)))
     assert (page.appended, page.is_known, page.rows) == (0, None, [])
 
 

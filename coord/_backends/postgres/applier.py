@@ -7,7 +7,6 @@ from typing import Protocol
 from coord._backends.postgres.denials import DoubtfulDenials
 from coord._backends.postgres.follower import Follower
 from coord._backends.postgres.hash_check import HashCheck
-from coord._backends.postgres.lifecycle import STALL_SECONDS
 from coord._backends.postgres.link import Fetched, Page, Row
 from coord._backends.postgres.pending import Pending
 from coord._backends.postgres.row_clock import RowClock
@@ -24,6 +23,9 @@ from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.frame import Identity
 from coord._member.snapshots import Background
 from coord.errors import OutcomeUnknown
+
+#: Seconds that a caller allows for repeating an attempt after a doubtful denial.
+STALL_SECONDS = 3.0
 
 
 class Process(Context, Protocol):
@@ -46,6 +48,7 @@ class Applier:
         self.clock = RowClock(0, process.now)
         #: The snapshot that this process is storing.
         self.upload: Upload | None = None
+        self._owes_snapshot = False
         #: The channels of the processes that this process's rows have affected.
         self.to_notify: set[int] = set()
         #: When the last response from a usable log arrived.
@@ -100,8 +103,10 @@ class Applier:
                 self._settle(sequence, reply)
         if state.is_checkpoint:
             self.hashes.record()
-            if is_own:
-                self.upload = Upload(state, self._background)
+        # Large rows reach the next checkpoint before an upload ends. If that replaced the upload, none would ever end.
+        if is_own and self.upload is None and (state.is_checkpoint or self._owes_snapshot):
+            self.upload = Upload(state, self._background)
+            self._owes_snapshot = False
         if is_own and pending is not None:
             self._publish(notify=True)
             self.clock = RowClock(state.machine.time, process.now, (row.id.wall, pending.sent_at))
@@ -117,6 +122,7 @@ class Applier:
         state.machine = machine
         self.follower.state = state
         self.clock = RowClock(machine.time, process.now)
+        self._owes_snapshot = state.has_missed_snapshot
         process.identity = process.identity._replace(group_number=state.group_number)
         process.watches.jumped(before, machine.applied_index)
         for proposal in process.numbering.unanswered():

@@ -118,4 +118,9 @@ class PostgresBackend(ClientBackend):
 
     def _await_attached(self, loop: Loop, deadline: float) -> bool:
         engine = cast(PostgresEngine, loop.engine)
-        return bool(loop.when(lambda: not engine.freshness.is_blank or None, deadline))
+        if not loop.when(lambda: not engine.freshness.is_blank or None, deadline):
+            return False
+        if engine.is_compacting:
+            # Processes that exit without stopping would otherwise never complete a snapshot.
+            loop.when(lambda: not engine.is_compacting or None, (loop.clock() + deadline) / 2)
+        return True

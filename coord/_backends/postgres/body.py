@@ -18,7 +18,7 @@ class Body(NamedTuple):
     protocol: int
     #: The newest protocol version that the writer supports.
     supports: int
-    #: The writer's session, which the row renews, and its TTL.
+    #: The session that the row renews or 0, and the writer's session TTL.
     session: int
     ttl: int
     #: The Unix time on the writer's machine.

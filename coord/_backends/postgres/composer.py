@@ -11,6 +11,7 @@ from coord._backends.postgres.applier import Applier, Process
 from coord._backends.postgres.body import Body
 from coord._backends.postgres.link import Link
 from coord._backends.postgres.pending import Pending
+from coord._backends.postgres.rejections import Rejections
 from coord._client.proposals import Outbox
 from coord._client.reads import Read
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -22,6 +23,9 @@ _POLL_SECONDS = 0.002, 0.55
 #: Each live session adds this many seconds to the random delay of a tick, so that few processes append the same tick.
 _TICK_SPREAD = 0.01
 _TICK_SPREAD_MAX = 0.5
+#: An idle session appends only every third renewal, because every process receives every row.
+#: The threshold lies between two renewals, so that jitter does not matter.
+_IDLE_KEEPALIVES = 2.5
 
 
 class Composer:
@@ -33,10 +37,13 @@ class Composer:
         self._link = link
         self._wall_clock = wall_clock
         self._rng = rng
+        self._rejections = Rejections(process, applier)
         # Work for the next request.
         self.outbox = Outbox(lambda: 0, math.inf, process.options.max_batch_bytes)
         self.reads: list[Read] = []
-        self.renewal: tuple[int, int] | None = None
+        #: The latest renewal that no row has carried, and whether it is newer than the last request.
+        self._renewal: tuple[int, int] | None = None
+        self._is_renewal_new = False
         self._silent: list[tuple[int, int, int]] = []
         self.pending: Pending | None = None
         #: The session on whose channel the connection listens.
@@ -52,6 +59,10 @@ class Composer:
         is_writing = self.pending is not None and self.pending.writes
         return is_writing or bool(self._applier.to_notify or self._applier.upload)
 
+    def renew(self, session: int, number: int) -> None:
+        self._renewal = session, number
+        self._is_renewal_new = True
+
     def report_silence(self) -> None:
         """Record the unfinished counts in the next row, so that another process can continue them."""
         self._silent += self._applier.silence.unfinished(self._applier.state, self._process.now)
@@ -62,6 +73,7 @@ class Composer:
             self.reads = self.pending.reads + self.reads
             self.pending = None
         self._silent = []
+        self._rejections.abandon()
 
     def disconnected(self) -> None:
         self.abandon()
@@ -96,21 +108,48 @@ class Composer:
         session = self._process.numbering.session
         if now >= applier.silence.due and not applier.was_stalled:
             self._silent += applier.silence.expired(applier.state, now)
-        commands = self._take_commands()
-        appends = bool(commands or self.renewal or self._silent) or now >= self._tick_at()
+        checks_writes = self._rejections.answer()
+        commands = [] if checks_writes else self._take_commands()
+        appends = bool(commands or self._must_renew() or self._silent) or now >= self._tick_at()
         listen = (self._process.identity.fingerprint, session) if link.listens and self._listening != session else ()
         save = applier.upload.steps.popleft() if applier.upload and applier.upload.steps else None
         writes = bool(appends or save or applier.to_notify)
-        if not (writes or listen or self.reads or link.notified or now >= self._poll_at()):
+        # A skipped renewal still reads the log, or this process would start to time a dead session later.
+        reads = self.reads or checks_writes or self._is_renewal_new or link.notified or now >= self._poll_at()
+        if not (writes or listen or reads):
             return None
         body = self._row(commands) if appends else b""
         request = links.Read(applier.state.last, listen, applier.to_notify, body, save=save)
-        self.pending = Pending(now, self.reads, self.renewal, appends, writes)
+        self.pending = Pending(now, self.reads, self._renewal if appends else None, appends, writes)
         self._listening = session
         applier.to_notify = set()
         self.reads = []
-        self.renewal = None
+        self._is_renewal_new = False
+        if appends:
+            self._renewal = None
         return request
+
+    def _must_renew(self) -> bool:
+        """Return whether the renewal needs a row of its own. Otherwise, it waits for any other row."""
+        if self._renewal is None:
+            return False
+        process = self._process
+        own = process.own
+        keepalives = (process.now - own.lease.confirmed_at) / process.options.keepalive
+        if self._is_renewal_new and (keepalives >= _IDLE_KEEPALIVES or not own.is_valid):
+            return True
+        machine = self._applier.state.machine
+        if (session := machine.sessions.get(own.lease.session)) is None:
+            return False
+        holds_lock = any(machine.locks.hold(session.id, request) for request in session.requests)
+        return holds_lock or (own.has_keys and bool(session.keys))
+
+    def _renewed_session(self) -> int:
+        """Return the session that a row renews, or 0 if the application has missed its heartbeat."""
+        own = self._process.own
+        # A session's TTL starts with the row that opens it.
+        is_hung = own.is_open and self._process.now >= own.beat_by
+        return 0 if is_hung else self._process.numbering.session
 
     def _take_commands(self) -> list[bytes]:
         now = self._process.now
@@ -127,7 +166,7 @@ class Composer:
         body = Body(
             protocol=self._applier.state.common_protocol(),
             supports=NEWEST,
-            session=process.numbering.session,
+            session=self._renewed_session(),
             ttl=int(ttl * NANOSECONDS),
             clock=int(self._wall_clock() * NANOSECONDS),
             expected=self._applier.clock.expected(process.now, ttl),

@@ -112,6 +112,10 @@ class PostgresEngine(EngineBase):
             return "an earlier holder's lease may still be valid, and this process is timing it"
         return ""
 
+    @property
+    def is_compacting(self) -> bool:
+        return self._applier.upload is not None
+
     def may_decide(self) -> bool:
         return self.can_send
 
@@ -136,7 +140,7 @@ class PostgresEngine(EngineBase):
         self.outbox.restart(self.own.opening() if self.can_send else [], self.numbering.unanswered())
 
     def send_renewal(self, session: int, number: int) -> None:
-        self._composer.renewal = session, number
+        self._composer.renew(session, number)
 
     def close_session(self) -> bool:
         if not self.own.leaving:
@@ -259,6 +263,7 @@ class PostgresEngine(EngineBase):
             self._resend()
         elif pending is not None and self.state.last.position >= pending.head:
             self._composer.pending = None
+            self._lifecycle.end_backoff()
             self.freshness.confirm(pending.sent_at)
             self._answers += [(read.done, None) for read in pending.reads]
             if pending.appends and not pending.appended:

@@ -8,14 +8,16 @@ import random
 from collections.abc import Callable
 from functools import partial
 
-from coord._backends.postgres.link import Fetch, Fetched, Link, Page, Read
+from coord._backends.postgres.link import Fetch, Fetched, Link, Page, Read, stall_seconds
 from coord._member.snapshots import Background
 from coord.options import Options
 
 #: The range of seconds between attempts to connect, and between reads of a log that is unusable.
 _RETRY_SECONDS = 0.25, 0.75
-#: A request is abandoned after this many seconds without progress, or after a third of `session_ttl` if that is more.
-STALL_SECONDS = 3.0
+#: Once failures have lasted this long, the range grows in proportion to their duration. Until then, a lease may still
+#: be valid, and a prompt renewal keeps its locks.
+_PROMPT_SECONDS = 10.0
+_BACKOFF_FACTOR_MAX = 6.0
 
 
 class Phase(enum.Enum):
@@ -31,9 +33,10 @@ class Lifecycle:
         self._link = link
         self._background = background
         self._rng = rng
-        self._stall_seconds = max(STALL_SECONDS, options.session_ttl / 3)
+        self._stall_seconds = stall_seconds(options.session_ttl)
         self.phase = Phase.CLOSED
         self._retry_at = now
+        self._failing_since = math.inf
         self._progress = 0
         self._stalls_at = math.inf
 
@@ -89,4 +92,10 @@ class Lifecycle:
         return True
 
     def delay_retry(self, now: float) -> None:
-        self._retry_at = now + self._rng.uniform(*_RETRY_SECONDS)
+        self._failing_since = min(self._failing_since, now)
+        factor = min(max(1.0, (now - self._failing_since) / _PROMPT_SECONDS), _BACKOFF_FACTOR_MAX)
+        self._retry_at = now + factor * self._rng.uniform(*_RETRY_SECONDS)
+
+    def end_backoff(self) -> None:
+        """Record that the group is usable. A login does not show that, because a full disk fails only the writes."""
+        self._failing_since = math.inf

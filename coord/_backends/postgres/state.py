@@ -59,6 +59,8 @@ class LogState:
         self.renewals: dict[int, Renewal] = {}
         #: The positions of the latest rows at which a snapshot was due, oldest first.
         self.checkpoints: tuple[int, ...] = ()
+        #: The position of the snapshot that this copy started from. It differs between processes.
+        self._loaded_from = 0
         self._weight = 0
         #: The clock of the last row's writer.
         self._clock = 0
@@ -72,9 +74,17 @@ class LogState:
         return self.checkpoints[-1:] == (self.last.position,)
 
     @property
+    def has_missed_snapshot(self) -> bool:
+        """For a copy that was just loaded: whether a snapshot was still missing when the next one became due."""
+        return sum(position > self._loaded_from for position in self.checkpoints) > 1
+
+    @property
     def keep_from(self) -> int:
         """The oldest row that must be kept once the snapshot of the last checkpoint is stored."""
-        return self.checkpoints[0] if len(self.checkpoints) > _CHECKPOINTS_KEPT else 0
+        # The intervals grow with the config map, so fewer are kept.
+        interval = max(_CHECKPOINT_WEIGHT, self.machine.store.state_bytes)
+        kept = max(1, _CHECKPOINTS_KEPT * _CHECKPOINT_WEIGHT // interval)
+        return self.checkpoints[-kept - 1] if len(self.checkpoints) > kept else 0
 
     def common_protocol(self) -> int:
         """Return the newest protocol version that this process and all live sessions support."""
@@ -222,4 +232,5 @@ class LogState:
             raise damaged(f"the snapshot at row {row.position} is invalid ({error})") from error
         state.store.compared = True  # nothing watches this state yet
         self.machine.install(state)
+        self._loaded_from = row.position
         self.machine.protocol, self.last = protocol, row

@@ -17,14 +17,27 @@ _NO_SESSION = SessionRecord(0, "", 0, 0, 0)
 
 
 def put(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply:
+    writes = _plan_single(state, session, index, command)
+    return _write(state, index, session, writes) if isinstance(writes, list) else writes
+
+
+def rejection(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply | None:
+    """Return the error reply that a put or a transaction would get, or None. Changes nothing."""
+    if command[0] == commands.PUT:
+        writes = _plan_single(state, session, index, command)
+    else:
+        writes = plan(state, index, session, *command[fields.ARGUMENTS :])
+    return refusal(state, session, writes) if isinstance(writes, list) else writes
+
+
+def _plan_single(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply | list[Write]:
     _, _, _, _, key, value, ephemeral, ttl, expected = command
     if state.transactions.intent_bytes and (held := state.transactions.find_conflict((), [key])):
         return replies.DENIED, *held
     before = state.store.row(key)
     if expected != commands.ANY and _revision(before) != expected:
         return _conflict(session, key, before)
-    write = _plan_put(state, index, session, key, before, value, ephemeral, ttl)
-    return _write(state, index, session, [write])
+    return [_plan_put(state, index, session, key, before, value, ephemeral, ttl)]
 
 
 def delete(state: SharedState, session: SessionRecord, index: int, command: Command) -> Reply:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from dataclasses import replace
 from queue import SimpleQueue
@@ -82,7 +83,13 @@ def test_a_missed_beat_costs_the_session(create):
         here.config.put("k", 1, ephemeral=True)
         first = here.session.id
         here.session.beat(0.01)
-        until(lambda: here.session.id != first, "the end of the session")
+
+        def has_ended():
+            with contextlib.suppress(coord.OutcomeUnknown):  # the session may end during the write
+                here.config.put("status", "busy", timeout=MAX_WAIT)  # which must not count as a heartbeat
+            return here.session.id != first
+
+        until(has_ended, "the end of the session")
         here.session.beat(float("inf"))
         assert here.config.get("k", linearizable=True) is None
 

@@ -118,7 +118,7 @@ MUTANTS = {
             LogState, "_begin_epoch", "self._leases_end = ", "machine.locks.token_base = 1 << 39; self._leases_end = "
         ),
     ),
-    "old rows are kept": Mutant("", "unbounded log", Edit(LogState, "keep_from", "> _CHECKPOINTS_KEPT", "> 100")),
+    "old rows are kept": Mutant("", "unbounded log", Edit(LogState, "keep_from", "> kept", "> 100")),
     "polling does not slow down": Mutant(
         "idle_worker", "idle load", Edit(Composer, "_poll_at", "min(longest,", "min(longest / 3,")
     ),

@@ -117,7 +117,8 @@ def all_clocks_step_before_a_process_starts(group: Group) -> None:
 @scenario
 def server_clock_steps_after_a_slow_request(group: Group) -> None:
     """The rows of a third process have already counted the time that the request took."""
-    holder, other, _ = group.start(), group.start(), group.start()
+    holder, other, third = [group.start() for _ in range(3)]
+    group.hold(third, "busy")  # so that it appends a row every second
     group.run(2)
     group.hold(holder, ttl=6)
     holder.freeze(1000)

@@ -215,7 +215,14 @@ class SimProcess:
         self.disk.before = self._file_operation
         self.storage = self._open()
         known = self._directory.identity
-        identity = Identity(self.member, known.incarnation, known.fingerprint, known.group_number, slot=0)
+        identity = Identity(
+            self.member,
+            known.incarnation,
+            known.fingerprint,
+            known.group_number,
+            slot=0,
+            max_version=self.start.max_version,
+        )
         # Set before the constructor runs, which already uses it.
         self.replica = WatchedReplica.__new__(WatchedReplica)
         self.replica.process = self

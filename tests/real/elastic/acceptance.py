@@ -181,7 +181,7 @@ def wait_without_majority(fleet: LoopbackFleet, seconds: float) -> Results:
     return {"holds": pod_history.check_holds(history.holds), "waited (s)": seconds}
 
 
-def recover_majority(fleet: LoopbackFleet, replicas: int, wait_for_lock: bool = True) -> Results:
+def recover_majority(fleet: LoopbackFleet, replicas: int) -> Results:
     """Kill two of three voters with `on_majority_lost="recover"`, and start pods until there are three again."""
     fleet.scale(replicas)
     fleet.wait_members(voters=3, members=replicas)
@@ -205,9 +205,8 @@ def recover_majority(fleet: LoopbackFleet, replicas: int, wait_for_lock: bool = 
         fleet.start()
     fleet.wait_writes(survivors)
     results = {"first write (s)": round(clock() - killed, 2)}
-    if wait_for_lock:
-        fleet.wait_grant()
-        results["first lock (s)"] = round(clock() - killed, 2)
+    fleet.wait_grant()
+    results["first lock (s)"] = round(clock() - killed, 2)
     fleet.wait_members(voters=3, members=len(fleet.running))
     fleet.wait_writes(fleet.running)
     assert recoveries() == before + 1, "exactly one survivor must log the recovery"

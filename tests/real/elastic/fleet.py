@@ -26,7 +26,7 @@ from support.checkout import search_path
 T = TypeVar("T")
 F = TypeVar("F", bound="Fleet")
 
-#: Seconds for any one wait. A new group grants its first lock after up to 70 s.
+#: Seconds for any one wait.
 DEADLINE = 180.0
 GROUP = "orders"
 _POLL_SECONDS = 0.1

@@ -14,7 +14,6 @@ import math
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -50,7 +49,7 @@ class LoopbackFleet(Fleet):
         self._modes = modes
         self._arguments = {"voters": 3, "seeds": f"dns+tcp://{pod_system.SERVICE}:{self.port}", **arguments}
         #: Changes apply to pods that start later.
-        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds, "wall_time": 0.0}
+        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds}
         self.options = dict(options or {})
         self._records: dict[str, tuple[float, float]] = {}
         self._history = History()
@@ -102,13 +101,6 @@ class LoopbackFleet(Fleet):
         draft = self.directory / f"{pod_system.RECORDS}.new"
         draft.write_text(json.dumps(self._records))
         draft.replace(self.directory / pod_system.RECORDS)
-
-    def freeze_wall_clock(self) -> None:
-        """Stop the wall clock of pods that start later in the last second of a minute: a later minute at each call.
-
-        A new group then waits 11 s for its first lock, instead of up to 70 s.
-        """
-        self.settings["wall_time"] = (self.settings["wall_time"] or time.time()) // 60 * 60 + 119
 
     # -- Results
 

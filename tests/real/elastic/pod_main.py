@@ -116,7 +116,7 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
 
 
 def _add_clock(record: logging.LogRecord) -> bool:
-    """Give a log record the time of the histories, because the wall clock may be frozen."""
+    """Give a log record the time of the histories."""
     record.clock = clock()
     return True
 

@@ -1,4 +1,4 @@
-"""Replaces DNS, the host name and the wall clock in a process of a loopback pod.
+"""Replaces DNS and the host name in a process of a loopback pod.
 
 It imports only the standard library, because coord's helper process runs it before it has a module search path.
 """
@@ -47,5 +47,3 @@ def install() -> None:
 
     socket.getaddrinfo = getaddrinfo
     socket.gethostname = lambda: settings["name"]
-    if settings["wall_time"]:
-        time.time = lambda: settings["wall_time"]

@@ -27,7 +27,6 @@ def fleet() -> Iterator[LoopbackFleet]:
 
 
 def test_a_group_survives_a_roll_out(fleet: LoopbackFleet) -> None:
-    fleet.freeze_wall_clock()
     print(acceptance.start_with_stale_dns(fleet, 3, 2.0, random.Random(1)))
     print(acceptance.roll_out(fleet, 1))
 
@@ -36,12 +35,10 @@ def test_a_group_survives_a_roll_out(fleet: LoopbackFleet) -> None:
 def test_one_group_survives_every_scenario(fleet: LoopbackFleet) -> None:
     """The scenarios share a group, because each new group waits at least 10 s before its first lock."""
     rng = random.Random(1)
-    fleet.freeze_wall_clock()
     print(acceptance.start_with_stale_dns(fleet, 3, 2.0, rng))
     print(acceptance.roll_out(fleet, 1))
     print(acceptance.start_beside_unreachable_group(fleet, 4.0))
     print(acceptance.terminate_all_voters(fleet, 1))
     print(acceptance.kill_voters(fleet, 1, 0.0, rng))
     print(acceptance.scale(fleet, [8, 1, 3]))
-    fleet.freeze_wall_clock()
     print(acceptance.recreate(fleet, 1))

@@ -16,10 +16,9 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 
 @pytest.mark.slow
 def test_two_survivors_recover_with_their_workers_running() -> None:
-    """The wait for the first lock takes up to 70 s, so it is left to the simulation and to the full size."""
     options = {**FAST, "election_timeout": (0.5, 0.8), "disk_stall_timeout": 0.5}  # recovery starts after 16 s
     with (
         tempfile.TemporaryDirectory(prefix="coord") as directory,
         LoopbackFleet(Path(directory), options=options, pace=0.2, on_majority_lost="recover") as fleet,
     ):
-        print(acceptance.recover_majority(fleet, replicas=4, wait_for_lock=False))
+        print(acceptance.recover_majority(fleet, replicas=4))

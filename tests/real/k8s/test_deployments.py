@@ -36,7 +36,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 SECRET = "17" * 32
 #: The wait before a bootstrap scales with the election timeout. Sessions must survive a busy machine.
 OPTIONS = "heartbeat=0.1 election_timeout=[0.75,1.5] session_ttl=60 disk_stall_timeout=300"
-#: A gunicorn configuration. No option removes the 10 to 70 s that a new elastic group waits before its first lock.
+#: A gunicorn configuration. No option removes the 10 s that a new elastic group waits before its first lock.
 NO_FIRST_WAIT = """
 from coord._consensus.machine import commands
 from coord._member import leader_tasks

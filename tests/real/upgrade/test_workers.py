@@ -22,7 +22,7 @@ from support.ports import free_addresses
 from support.waiting import until
 
 #: The newest protocol version of each release.
-RELEASES = {"c4cdd0d": 1, "ec146c5": 2, "3cc4c0be": 4}
+RELEASES = {"c4cdd0d": 1, "ec146c5": 2, "3cc4c0be": 4, "9e52bd75": 5}
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
 #: Increments a counter for each line of input.
 WORKER = """
@@ -68,7 +68,14 @@ def replica_of(opened: Any) -> Any:
 
 
 @pytest.mark.parametrize(
-    "release", [pytest.param("c4cdd0d", marks=pytest.mark.slow), "ec146c5", "3cc4c0be"], indirect=True
+    "release",
+    [
+        pytest.param("c4cdd0d", marks=pytest.mark.slow),
+        "ec146c5",
+        pytest.param("3cc4c0be", marks=pytest.mark.slow),
+        "9e52bd75",
+    ],
+    indirect=True,
 )
 def test_the_version_rises_only_after_the_last_old_worker(
     release: Path, directory: Path, start_old: Callable[..., subprocess.Popen[str]], monkeypatch: pytest.MonkeyPatch
@@ -92,7 +99,7 @@ def test_the_version_rises_only_after_the_last_old_worker(
         write(client)  # which cannot run the member, and so does not count
         until(lambda: replica_of(new).core.membership.protocol == NEWEST, "the version rises")
         write(client)
-        if release.name == "3cc4c0be":
+        if RELEASES[release.name] >= 4:
             start_old(data, address)  # a late worker still works as a client
 
 

@@ -112,10 +112,19 @@ MUTANTS = {
         "recreate", (_FALLING, "two holders"), Edit(gate_commands, "_close", "min(now + wait, TIME_MAX)", "0")
     ),
     "the wait ends before the epoch's minute": Mutant(
-        "recreate", _FALLING, Edit(epoch, "gate_command", "min(ahead, _AHEAD_MAX) + CLOCK_SKEW", "CLOCK_SKEW")
+        "mixed_releases", _FALLING, Edit(epoch, "gate_command", "ahead + CLOCK_SKEW", "CLOCK_SKEW")
     ),
     "the wait has no margin for clock skew": Mutant(
-        "recreate", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
+        "mixed_releases", _FALLING, Edit(epoch, "gate_command", " + CLOCK_SKEW", "")
+    ),
+    "tokens count whole minutes": Mutant(
+        "mixed_releases", _FALLING, Edit(gate_commands, "apply", "token - index", "token >> EPOCH_SHIFT << EPOCH_SHIFT")
+    ),
+    "exact tokens start in the current minute": Mutant(
+        "mixed_releases", _FALLING, Edit(epoch, "token_at", " - _EPOCH_SECONDS", "")
+    ),
+    "a recovery does not wait for its clock to reach the known tokens": Mutant(
+        "mixed_recovery", _FALLING, Edit(epoch, "_first_token", "used + _TOKEN_GAP", "0")
     ),
     "the wait is shorter than session_ttl": Mutant(
         "recreate", "two holders", Edit(epoch, "gate_command", "CLOCK_SKEW, session_ttl)", "CLOCK_SKEW, 0)")

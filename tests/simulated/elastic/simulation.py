@@ -23,6 +23,7 @@ from itertools import count
 from coord._consensus.storage.directory import open_directory
 from coord._consensus.storage.seen_group import record_seen_group
 from coord._consensus.wire.frame import fingerprint
+from coord._consensus.wire.version import NEWEST
 from coord._member.replica import Replica
 from coord._member.seeds import Seeds
 from coord.errors import ClosedError, Unavailable
@@ -44,6 +45,8 @@ OPTIONS = Options(heartbeat=0.3)
 STOP_SECONDS, _LEAVE_SECONDS = 20.0, 18.0
 #: Epochs count minutes from 2025-01-01, and the simulation runs a year later.
 EPOCH_START, _WALL_START = 1_735_689_600, 1_767_225_600
+#: The newest protocol version of 0.4.0, whose epochs are whole minutes.
+PROTOCOL_0_4 = 5
 _POLL_SECONDS = 0.1
 #: More events than this in one poll interval are a busy loop.
 _EVENTS_MAX = 20_000
@@ -130,7 +133,7 @@ class ElasticSimulation(Simulation):
         #: Every pod that was ever created, by name.
         self.pods: dict[str, Pod] = {}
         self.clients: dict[str, Client] = {}
-        #: The Unix time at virtual time 0. A minute ends just after a bootstrap, which keeps the lock gate short.
+        #: The Unix time at virtual time 0.
         self.wall_start = _WALL_START - 9.0
         #: Whether a new pod gets the lowest free address, instead of one that was never used.
         self.reuse_addresses = False
@@ -144,7 +147,9 @@ class ElasticSimulation(Simulation):
 
     # Pods.
 
-    def create_pod(self, *, listed_after: float = 0.0, skew: float = 0.0, **seeds: object) -> Pod:
+    def create_pod(
+        self, *, listed_after: float = 0.0, skew: float = 0.0, max_version: int = NEWEST, **seeds: object
+    ) -> Pod:
         """Create a pod whose process has not started. DNS lists it after `listed_after` seconds; never if that is
         infinite. `seeds` overrides fields of `Seeds`."""
         name = f"pod{len(self.pods)}"
@@ -156,7 +161,7 @@ class ElasticSimulation(Simulation):
         self.pods[name] = self._pod_at[address] = pod
         # The random prefix makes the order of names independent of the order of starts.
         member = f"{self.rng.getrandbits(12):03x}-{name}"
-        start = StartArguments({member: address}, seeds=pod.seeds)
+        start = StartArguments({member: address}, seeds=pod.seeds, max_version=max_version)
         self.add_place(name, member, self.pod_options, start, self.rng.uniform(0.995, 1.005))
         if listed_after < math.inf:
             self.timeline.after(listed_after, self._list, pod)

@@ -59,10 +59,10 @@ def assert_waits(sim, pod, reason, seconds=30):
 
 
 @pytest.mark.parametrize(("replicas", "voters", "first"), [(1, 3, 1), (2, 3, 2), (6, 3, 3), (6, 7, 5)])
-def test_the_first_membership_has_protocol_3_and_no_more_than_the_voters(replicas, voters, first):
+def test_the_first_membership_has_protocol_6_and_no_more_than_the_voters(replicas, voters, first):
     sim, pods = settled(replicas, voters=voters, expect=1)
     initial_members = bootstrap_record(pods[0]).initial_members
-    assert (initial_members.protocol, len(initial_members.voters)) == (3, first)
+    assert (initial_members.protocol, len(initial_members.voters)) == (6, first)
     assert groups(sim) == {initial_members.group_number}
 
 

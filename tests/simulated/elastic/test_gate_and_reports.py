@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +11,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._member.metric_values import metric_values_of
 from coord._platform import logs
-from elastic.simulation import ElasticSimulation, Pod
+from elastic.simulation import OPTIONS, PROTOCOL_0_4, ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.
 MINUTE = 1_735_689_600 + 60 * 1_000_000
@@ -21,10 +22,10 @@ def metrics(pod: Pod) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("leaders_killed", [0, 2])
-def test_the_epoch_is_that_of_the_first_leader_and_its_minute_ends_before_a_grant(leaders_killed, caplog):
+def test_beside_an_old_member_the_first_leaders_minute_ends_before_a_grant(leaders_killed, caplog):
     sim = ElasticSimulation(1)
     sim.wall_start = MINUTE - 100
-    sim.deploy(2)
+    sim.deploy(2, max_version=PROTOCOL_0_4)
     sim.run(100)  # these two processes started in an earlier minute
     sim.deploy(3)
     sim.wait_until_settled()
@@ -41,6 +42,32 @@ def test_the_epoch_is_that_of_the_first_leader_and_its_minute_ends_before_a_gran
     assert metrics(leader)["gate_seconds"] == 0
     logs.flush(60)
     assert [record.levelname for record in caplog.records if "started empty" in record.getMessage()] == ["WARNING"]
+
+
+@pytest.mark.parametrize("second", [0, 55])
+def test_an_empty_group_grants_after_one_ttl_at_any_second(second):
+    sim = ElasticSimulation(1)
+    sim.wall_start = MINUTE + second
+    sim.deploy(3)
+    sim.wait_for(sim.leader, "a leader")
+    sim.workload.acquire(sim.leader().process)
+    assert sim.wait_for_grant() == pytest.approx(OPTIONS.session_ttl, abs=0.3)
+    assert sim.now < 20
+
+
+def test_a_long_ttl_that_is_no_longer_used_does_not_delay_a_recovery():
+    sim = ElasticSimulation(1, expect=1, recover=True, options=replace(OPTIONS, session_ttl=60.0))
+    first = sim.add_pod()
+    sim.wait_until_settled()
+    sim.run(61)
+    sim.pod_options = OPTIONS
+    survivor, other = sim.deploy(2)
+    sim.wait_until_settled()
+    sim.terminate(first)
+    sim.wait_for(lambda: first.process is None and sim.is_settled(), "the end of the rollout")
+    sim.kill_pod(other)
+    sim.wait_for(lambda: sim.leader() and metrics(survivor)["recoveries"], "the recovery")
+    assert 9 < metrics(survivor)["gate_seconds"] <= 10
 
 
 def test_members_and_spares_report_their_roles():
@@ -77,7 +104,7 @@ def test_a_recovery_is_counted_and_delays_grants(caplog):
     sim.wait_for(lambda: sim.leader() and metrics(survivor)["recoveries"], "the recovery")
     after = metrics(survivor)
     assert (after["recoveries"], after["started_empty"]) == (1, before["started_empty"])
-    assert after["recovered"] > lost_at and 9 < after["gate_seconds"] <= 70
+    assert after["recovered"] > lost_at and 9 < after["gate_seconds"] <= 10
     sim.workload.acquire(survivor.process)
     assert sim.wait_for_grant() == pytest.approx(after["gate_seconds"], abs=1)
     logs.flush(60)

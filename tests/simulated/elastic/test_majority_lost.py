@@ -78,16 +78,16 @@ def assert_recovers(sim: ElasticSimulation, kept: set[str]) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, *slow(2, 4)])
-def test_the_last_of_three_grants_within_150_seconds_and_keeps_its_writes(seed, caplog):
+def test_the_last_of_three_grants_within_105_seconds_and_keeps_its_writes(seed, caplog):
     sim = serving(seed=seed)
-    sim.run(10 * seed)  # the wait for the first grant depends on the time within the minute
-    (survivor,) = lose_majority(sim, unlisted_after=5.0 * seed)
+    sim.run(10 * seed)  # the wait for the first grant must not depend on the time within the minute
+    (survivor,) = lose_majority(sim, unlisted_after=60.0 - 15 * seed)
     lost_at, kept = sim.now, keys(survivor)
     sim.deploy(seed % 3)
     assert sim.wait_for(lambda: len(sim.checkers.groups) > 1, "a recovery") >= 59
     assert not survivor.replica.machine.locks.granting
-    assert sim.wait_for_grant() >= sim.pod_options.session_ttl
-    assert sim.now - lost_at <= 150
+    assert sim.wait_for_grant() >= sim.pod_options.session_ttl - 0.15  # one poll interval, and clock drift
+    assert sim.now - lost_at <= 105
     assert_recovers(sim, kept)
     assert all(pod.replica.machine.locks.gate.recoveries == 1 for pod in sim.running())
     assert any(one.levelno == logging.ERROR and "recovered group" in one.getMessage() for one in caplog.records)
@@ -466,7 +466,7 @@ MUTANTS = {
     ),
     "the recovered group grants without a wait": (
         Edit(automatic, "finish_recovery", "mint(), close_gate", "mint(), set_epoch(found.replayed.machine.epoch + 1)"),
-        partial(test_the_last_of_three_grants_within_150_seconds_and_keeps_its_writes, 0, None),
+        partial(test_the_last_of_three_grants_within_105_seconds_and_keeps_its_writes, 0, None),
     ),
 }
 

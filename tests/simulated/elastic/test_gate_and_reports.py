@@ -65,6 +65,7 @@ def test_a_long_ttl_that_is_no_longer_used_does_not_delay_a_recovery():
     sim.wait_until_settled()
     sim.terminate(first)
     sim.wait_for(lambda: first.process is None and sim.is_settled(), "the end of the rollout")
+    sim.wait_for(lambda: len(survivor.replica.machine.sessions) == 2, "the end of the long session")
     sim.kill_pod(other)
     sim.wait_for(lambda: sim.leader() and metrics(survivor)["recoveries"], "the recovery")
     assert 9 < metrics(survivor)["gate_seconds"] <= 10

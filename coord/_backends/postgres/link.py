@@ -7,6 +7,8 @@ from typing import NamedTuple, Protocol
 
 from coord.errors import CoordError
 
+#: About how many bytes of rows one request deletes.
+DELETE_BYTES = 16 << 20
 #: The position of the row with which `coord move` reserves a group. That row is the group's only one.
 CLAIM_POSITION = -1
 CLAIMED = (
@@ -47,7 +49,7 @@ class Save(NamedTuple):
     """Stores a part, unless its row is no longer in the log.
 
     The header is stored only if all `parts` other parts are present. The older snapshots and the rows before
-    `keep_from` are then deleted.
+    `keep_from` are then deleted, up to `DELETE_BYTES`. Repeating the step deletes more.
     """
 
     part: Part

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from coord._backends.postgres.link import Fetch, Part, RowId, Save
+from coord._backends.postgres.link import DELETE_BYTES, Fetch, Part, RowId, Save
 from coord._backends.postgres.state import LogState
 from coord._consensus.machine.state_snapshot import CHUNK_BYTES
 from coord._member.snapshots import Background
@@ -16,6 +16,8 @@ from coord.options import Options
 
 #: The header starts with the number of other parts, in this many bytes.
 _COUNT_BYTES = 4
+#: An upload deletes up to this many times its own size, which is more than the largest rows add in the meantime.
+_DELETE_FACTOR = 8
 
 
 def encoder(state: LogState) -> Callable[[], list[Save]]:
@@ -44,7 +46,9 @@ class Upload:
         background(lambda: partial(self._encoded, encode()))
 
     def _encoded(self, steps: list[Save]) -> None:
-        self.steps, self._is_encoded = deque(steps), True
+        size = sum(len(step.part.body) for step in steps)
+        self.steps = deque(steps + steps[-1:] * (_DELETE_FACTOR * size // DELETE_BYTES))
+        self._is_encoded = True
 
     @property
     def is_done(self) -> bool:

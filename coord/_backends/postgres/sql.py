@@ -9,11 +9,23 @@ settings are local to a transaction, because a pooler shares the server's sessio
 
 from __future__ import annotations
 
+import base64
 import struct
 from collections.abc import Sequence
 from urllib.parse import quote
 
-from coord._backends.postgres.link import CLAIM_POSITION, Fetch, Fetched, Page, Part, Read, Row, RowId, Save
+from coord._backends.postgres.link import (
+    CLAIM_POSITION,
+    DELETE_BYTES,
+    Fetch,
+    Fetched,
+    Page,
+    Part,
+    Read,
+    Row,
+    RowId,
+    Save,
+)
 
 #: The row of a SELECT in text format, or an empty list if it returned none.
 Result = Sequence[bytes | None]
@@ -26,6 +38,10 @@ _SERVER_SHARE = 0.9
 _WRITE_WEIGHT = 4
 #: Makes a SELECT's transaction deliver the warning about an unreplicated commit. SET would lengthen the response.
 _WITH_WARNINGS = "FROM set_config('client_min_messages', 'warning', true)"
+#: Providers bill outgoing bytes. Each column of a result costs about 30 of them, and base64 is shorter than hex.
+_PACKED_PAGE = "format('%s,%s,%s,%s', head, intact, known, encode(decode(page, 'hex'), 'base64')) AS p"
+#: What deleting a row costs in addition to its body, in bytes.
+_DELETE_OVERHEAD = 1024
 
 
 def literal(group: str) -> str:
@@ -70,7 +86,8 @@ def statements(group: str, request: Read | Fetch, seconds: float) -> str:
         # Commit before reading. A large result for a frozen client would block the server while it holds the lock.
         text += f"{_BEGIN}{_timeout('statement', _WRITE_WEIGHT * share)}{write};COMMIT;"
     text += _timeout("statement", share)
-    return f"{text}SELECT * FROM coord.read({group}, {request.after.position:d}, {request.after.wall:d})"
+    position, wall = request.after
+    return f"{text}SELECT {_PACKED_PAGE} FROM coord.read({group}, {position:d}, {wall:d})"
 
 
 def barrier(group: str, seconds: float) -> str:
@@ -98,7 +115,18 @@ def save(group: str, step: Save) -> str:
     (position, wall), number, body = step.part
     return (
         f"SELECT coord.save({group}, {position:d}, {wall:d}, {number:d}, {_bytes(body)}, {step.parts:d}, "
-        f"{step.keep_from:d})"
+        f"{_keep_from(group, step)})"
+    )
+
+
+def _keep_from(group: str, step: Save) -> str:
+    """Return an expression for `step.keep_from`, lowered so that the deletion fits into the statement's timeout."""
+    if step.part.number:
+        return "0"
+    return (
+        f"least({step.keep_from:d}, (SELECT p FROM (SELECT l.position AS p, sum(length(body) + {_DELETE_OVERHEAD}) "
+        "OVER (ORDER BY l.position ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before FROM coord.log l "
+        f"WHERE group_name = {group}) AS oldest WHERE before >= {DELETE_BYTES} ORDER BY p LIMIT 1))"
     )
 
 
@@ -135,9 +163,10 @@ def response(request: Read | Fetch, results: Sequence[Result]) -> Page | Fetched
             return Fetched(None)
         position, wall, body = results[0]
         return Fetched(Part(RowId(int(position or 0), int(wall or 0)), request.number, unhex(body)))
-    head, intact, known, page = results[-1]
+    head, intact, known, page = (results[-1][0] or b"").split(b",")
     appended = int(results[0][0] or 0) if request.body else 0
-    return Page(appended, int(head or 0), intact == b"t", None if known is None else known == b"t", _rows(unhex(page)))
+    is_known = known == b"t" if known else None
+    return Page(appended, int(head), intact == b"t", is_known, _rows(base64.b64decode(page)))
 
 
 def _bytes(data: bytes) -> str:

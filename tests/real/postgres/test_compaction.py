@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 import coord
+from coord._backends.postgres import snapshots, sql
 from postgres.campaign_harness import LARGE, LARGE_VALUES
 from postgres.worker_fixtures import deploy  # noqa: F401
 from support.waiting import MAX_WAIT, until
@@ -50,3 +53,20 @@ def test_short_lived_clients_alone_keep_the_tables_bounded(postgres, connect, gr
     assert postgres.ask(f"SELECT sum(length(body)) FROM coord.log {where}", "one")[0] < 26 * LARGE
     assert postgres.ask(f"SELECT count(DISTINCT position) FROM coord.snapshot {where}", "one") == [1]
     assert connect().config["large"] == bytes([count - 1]) * LARGE
+
+
+@pytest.mark.parametrize("repeats", [False, True])
+def test_a_start_compacts_in_steps_what_other_processes_left(postgres, connect, group, monkeypatch, repeats):
+    options = coord.Options(**LARGE_VALUES)
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshots, "encoder", lambda state: list)  # as if each writer had exited before its upload
+        writer = connect(options=options)
+        for _ in range(27):
+            writer.config.put("large", bytes(LARGE), timeout=MAX_WAIT)
+        writer.stop(MAX_WAIT)
+    monkeypatch.setattr(sql, "DELETE_BYTES", LARGE)
+    if repeats:
+        monkeypatch.setattr(snapshots, "DELETE_BYTES", 3 * LARGE)
+    connect(options=options)
+    large_rows = f"SELECT count(*) FROM coord.log WHERE group_name = '{group}' AND length(body) > {LARGE}"
+    assert postgres.ask(large_rows, "one") == [24 if repeats else 26]

@@ -71,7 +71,7 @@ WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.n
 WALL_CLOCK_USERS = {
     "coord/_client/loop.py": "when the node was started, shown to people",
     "coord/_member/epoch.py": "the epoch of a new group",
-    "coord/_backends/backup/rollback.py": "when a restored directory was recovered",
+    "coord/_backends/backup/new_group.py": "when a restored directory was recovered",
     "coord/_member/metric_values.py": "when things happened, as Prometheus wants to know it",
     "coord/_member/report.py": "how long a schedule is overdue, shown to people",
     "metrics/multiprocess_files.py": "which process wrote last, as prometheus_client compares it, and a file's age",

@@ -64,12 +64,14 @@ def open_database(settings: Settings, *, may_install: bool = False) -> Database:
     with loading("PostgreSQL"):
         from coord._backends.postgres.address import parse
         from coord._backends.postgres.direct import Database
-        from coord._backends.postgres.login import SchemaMissing
+        from coord._backends.postgres.installation import SchemaMissing
 
     address = parse(str(settings.endpoints))
     try:
         return Database(address, settings.group, may_install=may_install)
-    except SchemaMissing:
+    except SchemaMissing as missing:
+        if missing.obstacle:
+            raise Unavailable(missing.obstacle) from None
         raise NoSchema(
             f"{address.shown} has no schema coord. The first process that connects creates it. Check the URL."
         ) from None

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING
 
+from coord._backends.postgres import schema
 from coord._backends.settings import Settings
 from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
@@ -48,8 +49,32 @@ def _check_server(database: Database) -> Iterator[Finding]:
         facts["fsync"],
         f"fsync is {'on' if facts['fsync'] else 'off'}",
         "Config values and job records are as durable as the database's commits.",
-        "Set fsync = on.",
+        "Set fsync = on, unless the provider's storage does not need it, as on Neon.",
     )
+    if facts["has_standby"]:
+        yield _finding(
+            "standby",
+            facts["synchronous_commit"] != "local",
+            f"the server has a synchronous standby, and synchronous_commit is {facts['synchronous_commit']}",
+            "coord's commits wait for that standby unless the setting is local. Otherwise, a failover can lose them.",
+            "Add options=-c%20synchronous_commit%3Don to the URL, or change the role's setting.",
+        )
+    is_outdated = database.login.is_outdated
+    yield _finding(
+        "schema",
+        not is_outdated,
+        schema.OUTDATED if is_outdated else "the schema coord is up to date",
+        "A starting process upgrades the schema only if its role owns it.",
+        schema.UPGRADE,
+    )
+    if facts["publications"]:
+        yield Finding(
+            "publication",
+            WARNING,
+            f"the publication {facts['publications']} includes coord's tables",
+            "Subscribers receive every session renewal, and logical replication stops at a table that they lack.",
+            "Run the SQL from `coord schema` on each subscribing database, or publish only the application's tables.",
+        )
     listens = database.login.listens
     yield _finding(
         "notify",

@@ -10,13 +10,17 @@ from typing import Any
 
 import psycopg
 
-from coord._backends.postgres import sql
+from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.dialing import Dialed
+from coord._backends.postgres.installation import SchemaIncomplete, SchemaMissing
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read
-from coord._backends.postgres.login import Login, SchemaIncomplete, SchemaMissing, describe, log_in
+from coord._backends.postgres.login import Login, describe, log_in
+from coord._platform.logs import Log
 from coord.errors import CoordError, Unavailable
 from coord.transports.poller import Poller
+
+_log = Log("coord.net")
 
 _MISSING_OBJECT = psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedTable, psycopg.errors.UndefinedFunction
 
@@ -57,6 +61,14 @@ class Connection:
             login = log_in(self._address, may_install)
         except CoordError as error:
             return partial(self._failed, error)
+        if login.is_outdated and may_install:
+            _log.warning(
+                "In %s, %s. The role %r could not upgrade it, and continues to use it. %s",
+                self._address.shown,
+                schema.OUTDATED,
+                login.dialed.role,
+                schema.UPGRADE,
+            )
         if self._is_closed:  # the loop may no longer run the result
             login.connection.close()
         return partial(self._adopt, login)

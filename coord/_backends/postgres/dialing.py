@@ -65,12 +65,33 @@ class Dialed:
         self.connection: psycopg.Connection[Any] = psycopg.Connection(raw)
         self.connection.autocommit = True
         self.connection.prepare_threshold = None  # a transaction pooler may not support prepared statements
+        self.role = raw.user.decode(errors="replace")
         self.results = Results(self.connection)
 
     def run(self, query: str) -> list[Result]:
         """Run a transaction's statements, and return the row of each SELECT. After an error, close the connection."""
-        raw = self._raw
         self.results.send(within(self.seconds, query))
+        return self._await_rows()
+
+    def numbers(self, query: str) -> list[int]:
+        """Return a row of integers and booleans."""
+        return [int(value == b"t" if value in (b"t", b"f") else value or 0) for value in self.run(query)[0]]
+
+    def attempt(self, query: str) -> list[Result] | None:
+        """Like `run`, but return None if the server rejects a statement. The connection then remains usable."""
+        try:
+            return self.run(query)
+        except psycopg.Error as error:
+            if error.sqlstate is None:
+                raise
+        self._await_rows()
+        if self._raw.transaction_status != pq.TransactionStatus.IDLE:
+            self.results.send("ROLLBACK")
+            self._await_rows()
+        return None
+
+    def _await_rows(self) -> list[Result]:
+        raw = self._raw
         while raw.flush():
             self._await(select.POLLIN | select.POLLOUT)
             raw.consume_input()

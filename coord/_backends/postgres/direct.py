@@ -7,7 +7,7 @@ from typing import Any
 
 import psycopg
 
-from coord._backends.postgres import sql
+from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.body import damaged
 from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read
@@ -24,10 +24,12 @@ _STATEMENT_SECONDS = 10
 #: A restore's transaction spans several messages. It must not keep its locks if the command freezes.
 _IDLE_LIMIT = "SET LOCAL idle_in_transaction_session_timeout = '2min';"
 
-_FACTS = """SELECT current_setting('server_version') AS version, current_setting('fsync')::boolean AS fsync,
+_FACTS = f"""SELECT current_setting('server_version') AS version, current_setting('fsync')::boolean AS fsync,
     current_setting('max_connections')::int AS max_connections,
     (SELECT sum(numbackends)::int FROM pg_stat_database) AS connections,
     pg_total_relation_size('coord.log') + pg_total_relation_size('coord.snapshot') AS table_bytes,
+    current_setting('synchronous_standby_names') <> '' AS has_standby,
+    current_setting('synchronous_commit') AS synchronous_commit, ({schema.FIND_PUBLICATIONS}) AS publications,
     extract(epoch FROM clock_timestamp())::float8 AS time"""
 
 

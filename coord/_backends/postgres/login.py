@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from coord._backends.postgres import schema
+from coord._backends.postgres import installation, schema
 from coord._backends.postgres.address import Address
 from coord._backends.postgres.dialing import Dialed, each_address, each_server
-from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
+from coord.errors import ConfigurationError, CoordError, Unavailable
 
 #: Seconds to wait for the test notification, and for each response to the connection that sends it.
 _NOTIFY_SECONDS, _PROBE_SECONDS = 0.25, 2.0
@@ -36,22 +36,7 @@ _REFUSALS = {
 }
 
 _SERVER = """SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on',
-    pg_last_wal_replay_lsn() IS NOT NULL, current_setting('server_version_num')::int / 10000,
-    EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
-            WHERE nspname = 'coord' AND proname = 'version'),
-    EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore')"""
-#: A restore adds the primary keys after it has loaded all rows.
-_IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL"
-_PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
-    FROM unnest(ARRAY['coord.log', 'coord.snapshot']) t, unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) p"""
-
-
-class SchemaMissing(Unavailable):
-    """The login works, but the database has no schema coord."""
-
-
-class SchemaIncomplete(Unavailable):
-    """The schema coord is being restored."""
+    current_setting('server_version_num')::int / 10000"""
 
 
 class Login(NamedTuple):
@@ -60,6 +45,8 @@ class Login(NamedTuple):
     dialed: Dialed
     listens: bool
     has_recovered: bool
+    #: The schema has an older revision, and was not upgraded.
+    is_outdated: bool
 
     @property
     def connection(self) -> psycopg.Connection[Any]:
@@ -67,19 +54,19 @@ class Login(NamedTuple):
 
 
 def log_in(address: Address, may_install: bool) -> Login:
-    """Connect, and create the schema if it is missing and `may_install` is true.
+    """Connect, and create or upgrade the schema if `may_install` is true.
 
     Raises Unavailable if a retry may succeed, IdentityError for a newer schema, and otherwise ConfigurationError.
     """
     with ExitStack() as on_error:
         dialed = _connect(address)
         on_error.callback(dialed.close)
-        role = dialed.connection.pgconn.user.decode(errors="replace")
         try:
-            has_recovered = _check(dialed, address, may_install)
-            login = Login(dialed, _receives_notifications(dialed), has_recovered)
+            _check_server(dialed, address)
+            is_outdated = installation.prepare(dialed, address, may_install)
+            login = Login(dialed, _receives_notifications(dialed), _has_recovered(dialed), is_outdated)
         except psycopg.Error as error:
-            failure = _failure(address, role, error)
+            failure = _failure(address, dialed.role, error)
         else:
             on_error.pop_all()
             return login
@@ -93,6 +80,8 @@ def _failure(address: Address, role: str, error: psycopg.Error) -> CoordError:
             f"The role {role!r} cannot create or use the schema coord in {address.shown}: {problem}. Nothing was "
             f"changed. Have an administrator run the SQL that `coord schema --role {shlex.quote(role)}` prints."
         )
+    if isinstance(error, psycopg.errors.RaiseException):
+        return ConfigurationError(f"Cannot create the schema coord in {address.shown}: {problem}.")
     if isinstance(error, psycopg.OperationalError) or error.sqlstate is None:  # a lost connection has no code
         return Unavailable(problem)
     return ConfigurationError(
@@ -103,7 +92,12 @@ def _failure(address: Address, role: str, error: psycopg.Error) -> CoordError:
 
 def describe(address: Address, error: psycopg.Error) -> str:
     """Return the text of a driver's error on one line, without the password. Do not chain the error itself."""
-    return " ".join(address.redact(error.diag.message_primary or str(error)).split()).rstrip(".")
+    text = address.redact(error.diag.message_primary or str(error)).strip()
+    # libpq indents a hint, and also the rest of a sentence that it has wrapped.
+    text = re.sub(r"(?<![.?:\s])\n(?=\S|\s+[A-Z])", ". ", text)
+    if isinstance(error, (psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)):
+        text += ". Check pg_stat_activity for a session that holds a lock or waits for a standby"
+    return " ".join(text.split()).rstrip(".")
 
 
 def _connect(address: Address) -> Dialed:
@@ -140,37 +134,17 @@ def _read_only(address: Address) -> CoordError:
     return ConfigurationError(f"{address.shown} is a standby or is read-only. Use the address of the primary.")
 
 
-def _check(dialed: Dialed, address: Address, may_install: bool) -> bool:
-    """Check the server and the schema. Return `Login.has_recovered`."""
-    is_read_only, has_recovered, release, is_installed, is_restoring = _numbers(dialed, _SERVER)
+def _check_server(dialed: Dialed, address: Address) -> None:
+    is_read_only, release = dialed.numbers(_SERVER)
     if is_read_only:
         raise _read_only(address)
     if release < schema.OLDEST_SERVER:
         raise ConfigurationError(f"{address.shown} runs PostgreSQL {release}. Use {schema.OLDEST_SERVER} or later.")
-    if not is_installed and not may_install:
-        raise SchemaMissing(
-            "the schema coord is missing. Restore it, or restart the application to start an empty group"
-        )
-    # A new group would collide with the restored rows, and grant locks that are still held.
-    if not is_installed and is_restoring:
-        raise Unavailable("pg_restore is running, and may be about to restore the schema coord")
-    if not is_installed:
-        dialed.run(schema.install())
-    if (version := _numbers(dialed, "SELECT coord.version()")[0]) > schema.VERSION:
-        raise IdentityError(
-            f"The schema coord in {address.shown} has version {version}, but this release of coord supports only "
-            f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
-        )
-    if not _numbers(dialed, _IS_COMPLETE)[0]:
-        raise SchemaIncomplete("the schema coord is incomplete. Finish restoring it")
-    if not _numbers(dialed, _PRIVILEGES)[0]:
-        raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
-    return bool(has_recovered)
 
 
-def _numbers(dialed: Dialed, query: str) -> list[int]:
-    """Return a row of integers and booleans."""
-    return [int(value == b"t" if value in (b"t", b"f") else value or 0) for value in dialed.run(query)[0]]
+def _has_recovered(dialed: Dialed) -> bool:
+    """Return `Login.has_recovered`. If the server refuses the function, as Aurora does, true is the safe answer."""
+    return dialed.attempt("SELECT pg_last_wal_replay_lsn() IS NOT NULL") != [[b"f"]]
 
 
 def _receives_notifications(dialed: Dialed) -> bool:

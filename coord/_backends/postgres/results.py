@@ -16,7 +16,7 @@ _SEND_BUFFER_BYTES = 8192
 
 
 class Results:
-    """Its methods raise psycopg.Error, after which the connection must be closed."""
+    """The results of a connection's last message. Its methods raise psycopg.Error."""
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._raw = connection.pgconn

@@ -2,25 +2,41 @@
 
 from __future__ import annotations
 
+from textwrap import indent
+
 #: The result of `coord.version()`. A release refuses a schema with a higher version.
 VERSION = 1
+#: Counts the changes that older releases can use, and that this release can do without. They only replace the bodies of
+#: functions, which locks no table, needs no new privilege, and does not affect logical replication.
+REVISION = 2
 #: The oldest supported server, which introduced `pg_current_xact_id`.
 OLDEST_SERVER = 13
 
+#: What an older revision lacks, and the remedy.
+OUTDATED = "the schema coord is from an older release, so tokens can fall after a rollback to a copy of the database"
+UPGRADE = 'Have an administrator run `coord schema | psql "$ADMIN_URL"`. The workers can keep running.'
+
+#: Returns the installed revision, or 0 if there is no schema.
+FIND_REVISION = """SELECT coalesce(max(coalesce(substring(prosrc FROM 'revision ([0-9]+)')::int, 1)), 0)
+    FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace WHERE nspname = 'coord' AND proname = 'version'"""
+#: Returns the names of the publications that include coord's tables or all future tables, or NULL.
+FIND_PUBLICATIONS = """SELECT string_agg(quote_ident(pubname), ', ' ORDER BY pubname) FROM pg_publication
+    WHERE puballtables OR pubname IN (SELECT pubname FROM pg_publication_tables WHERE schemaname = 'coord')"""
+
+#: A template copy has the same server and transaction ids, so the database's OID is added to the start time. Shared
+#: hosts may deny access to pg_database.
+_STAMP = """pg_postmaster_start_time() + interval '1 microsecond'
+        * (pg_get_object_address('database', ARRAY[current_database()::text], '{}')).objid::bigint"""
+#: Revision 1 stored the plain start time. Rejecting its rows would make the upgrade look like a restart.
+_IS_INTACT = "started IN (stamp, pg_postmaster_start_time()) AND xmin = writer"
+
 #: The tables have their own schema, because migration generators drop unknown tables from the default schema, and some
-#: platforms publish it through an HTTP API. The first key of the advisory locks is "coor" in ASCII.
-_SCHEMA = f"""\
-BEGIN ISOLATION LEVEL READ COMMITTED;
-SELECT pg_advisory_xact_lock(1668247410, 0);
-DO $install$ BEGIN
+#: platforms publish it through an HTTP API.
+_TABLES = """\
 IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'coord') THEN
     CREATE SCHEMA coord;
-ELSIF EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
-              WHERE nspname = 'coord' AND proname = 'version') THEN
-    RETURN;
 END IF;
-
--- Rows are never updated. started and writer reveal a restart, a failover or a restored dump.
+-- Rows are never updated. started and writer reveal a restart, a failover, a restored dump or a copy.
 CREATE TABLE coord.log (
     position bigint NOT NULL,
     wall bigint NOT NULL,
@@ -38,11 +54,15 @@ CREATE TABLE coord.snapshot (
     body bytea NOT NULL,
     PRIMARY KEY (group_name, position, part)
 );
+"""
 
+#: The first key of the advisory locks is "coor" in ASCII.
+_FUNCTIONS = f"""\
 -- Statistics that were collected while a table was small must not make the planner scan it.
-CREATE FUNCTION coord.append(name text, seen bigint, seen_wall bigint, begins_epoch boolean, data bytea)
+CREATE OR REPLACE FUNCTION coord.append(name text, seen bigint, seen_wall bigint, begins_epoch boolean, data bytea)
 RETURNS bigint LANGUAGE plpgsql SET lock_timeout = '2s' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
+    stamp timestamptz := {_STAMP};
     head record;
     allowed boolean;
 BEGIN
@@ -50,7 +70,7 @@ BEGIN
         SET LOCAL synchronous_commit = on;
     END IF;
     PERFORM pg_advisory_xact_lock(1668247410, hashtext(name));
-    SELECT l.position, wall, started = pg_postmaster_start_time() AND xmin = writer AS intact INTO head
+    SELECT l.position, wall, {_IS_INTACT} AS intact INTO head
     FROM coord.log l WHERE group_name = name ORDER BY l.position DESC LIMIT 1;
     IF NOT FOUND THEN
         allowed := begins_epoch AND seen = 0;
@@ -65,21 +85,23 @@ BEGIN
     END IF;
     INSERT INTO coord.log VALUES (
         coalesce(head.position, 0) + 1, (extract(epoch FROM clock_timestamp()) * 1e6)::bigint * 1000,
-        pg_postmaster_start_time(), pg_current_xact_id()::xid, name, data);
+        stamp, pg_current_xact_id()::xid, name, data);
     RETURN coalesce(head.position, 0) + 1;
 END $$;
 
 -- A page has up to 1,000 rows and about 1 MiB. Each row is its position, timestamp, length and body.
-CREATE FUNCTION coord.read(name text, seen bigint, seen_wall bigint,
+CREATE OR REPLACE FUNCTION coord.read(name text, seen bigint, seen_wall bigint,
     OUT head bigint, OUT intact boolean, OUT known boolean, OUT page text)
 LANGUAGE plpgsql STABLE SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
+    stamp timestamptz := {_STAMP};
     head_wall bigint;
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE 'the server is a standby' USING ERRCODE = 'read_only_sql_transaction';
     END IF;
-    SELECT l.position, wall, started = pg_postmaster_start_time() AND xmin = writer INTO head, head_wall, intact
+    SELECT l.position, wall, {_IS_INTACT}
+    INTO head, head_wall, intact
     FROM coord.log l WHERE group_name = name ORDER BY l.position DESC LIMIT 1;
     head := coalesce(head, 0);
     IF seen >= head THEN
@@ -98,7 +120,7 @@ BEGIN
 END $$;
 
 -- The header is part 0. It completes a snapshot, so a failover during the upload must not let it be stored.
-CREATE FUNCTION coord.save(
+CREATE OR REPLACE FUNCTION coord.save(
     name text, taken bigint, taken_wall bigint, number integer, data bytea, parts integer, keep_from bigint)
 RETURNS void LANGUAGE plpgsql SET lock_timeout = '2s' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 BEGIN
@@ -114,18 +136,56 @@ BEGIN
     END IF;
 END $$;
 
-CREATE FUNCTION coord.version() RETURNS integer LANGUAGE sql AS 'SELECT {VERSION}';
-END $install$;
+CREATE OR REPLACE FUNCTION coord.version() RETURNS integer LANGUAGE sql AS 'SELECT {VERSION} /* revision {REVISION} */';
 """
 
 
-def install(role: str | None = None) -> str:
-    """Return SQL that creates the schema unless it exists, and lets `role` use it. It is safe to run concurrently."""
+def why_not_published(publications: str, role: str) -> str:
+    """Return the reason for not creating the tables, and the remedy."""
+    return (
+        f"the publication {publications} would include the new tables, and logical replication stops at a table that "
+        "a subscriber lacks. Nothing was changed. Run the SQL from `coord schema` on each subscribing database, and "
+        f"then the SQL from `coord schema --subscribers-ready --role {role}` on this database"
+    )
+
+
+#: It follows the creation of the tables, so it also finds a publication of the schema coord.
+_REFUSE_PUBLISHED = f"""\
+publications := ({FIND_PUBLICATIONS});
+IF publications IS NOT NULL THEN
+    RAISE '{why_not_published("%", "ROLE")}', publications;
+END IF;
+"""
+
+
+def install(role: str | None = None, *, subscribers_ready: bool = False) -> str:
+    """Return SQL that creates or upgrades the schema, and lets `role` use it. It is safe to run concurrently.
+
+    Unless `subscribers_ready` is true, the SQL fails instead of creating tables that would be published.
+    """
+    creation = _TABLES if subscribers_ready else _TABLES + _REFUSE_PUBLISHED
+    script = f"""\
+BEGIN ISOLATION LEVEL READ COMMITTED;
+SELECT pg_advisory_xact_lock(1668247410, 0);
+DO $install$
+DECLARE
+    revision integer := ({FIND_REVISION});
+    publications text;
+BEGIN
+IF revision = 0 THEN
+{indent(creation, "    ")}ELSIF revision >= {REVISION} THEN
+    RETURN;
+ELSIF coord.version() > {VERSION} THEN
+    RETURN;
+END IF;
+
+{_FUNCTIONS}END $install$;
+"""
     if role is None:
-        return _SCHEMA + "COMMIT;\n"
+        return script + "COMMIT;\n"
     quoted = '"' + role.replace('"', '""') + '"'
     return (
-        f"{_SCHEMA}GRANT USAGE ON SCHEMA coord TO {quoted};\n"
+        f"{script}GRANT USAGE ON SCHEMA coord TO {quoted};\n"
         f"GRANT SELECT, INSERT, DELETE ON coord.log, coord.snapshot TO {quoted};\n"
         f"GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA coord TO {quoted};\nCOMMIT;\n"
     )

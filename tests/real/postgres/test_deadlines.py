@@ -38,7 +38,7 @@ def blocker(postgres):
         yield connection
 
 
-def test_a_worker_leaves_no_connection_behind_a_table_lock(postgres, connect, blocker):
+def test_a_worker_leaves_no_connection_behind_a_table_lock(postgres, connect, blocker, caplog):
     def is_left(pid):
         return postgres.ask(f"SELECT 1 FROM pg_stat_activity WHERE pid = {pid}")
 
@@ -47,6 +47,7 @@ def test_a_worker_leaves_no_connection_behind_a_table_lock(postgres, connect, bl
     reading = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'relation' AND query NOT LIKE '%coord.append%'"
     pid = until(lambda: postgres.ask(reading), "a read waits")[0]
     until(lambda: not is_left(pid), "the connection has ended")
+    until(lambda: "holds a lock" in caplog.text, "the log suggests the cause")
     blocker.rollback()
     assert here.config.put("k", 1, timeout=MAX_WAIT)
 

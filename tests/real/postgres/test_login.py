@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from urllib.parse import quote
 
+import psycopg
 import pytest
 
 import coord
@@ -194,6 +195,46 @@ def test_an_outage_is_logged_once_across_starts_and_a_reconnection_is_not_logged
         account.admin(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{account.name}'")
         here.config.put("k", 1, timeout=MAX_WAIT)
         assert count(": cannot use PostgreSQL") == count("is available again") == 1
+
+
+def test_a_rotated_password_is_read_from_the_passfile(account, connect, caplog, tmp_path):
+    def store(password):
+        escaped = password.replace("\\", "\\\\").replace(":", "\\:")
+        new = tmp_path / "new"
+        new.touch(0o600)
+        new.write_text(f"*:*:*:*:{escaped}\n")
+        new.replace(tmp_path / "pgpass")
+
+    store(PASSWORD)
+    here = connect(f"postgres://{account.name}@{account.url.partition('@')[2]}?passfile={tmp_path}/pgpass")
+    account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 0")
+    account.connections("pg_terminate_backend(pid)")
+    until(lambda: "too many connections" in caplog.text, "the first reason")
+    token = "db:5432/?Action=connect&Signature=" + "hunter2" * 100
+    account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT -1 PASSWORD '{token}'")
+    reason = f'authentication failed for user "{account.name}". '
+    until(lambda: reason in caplog.text, "the current reason")
+    store(token)
+    assert here.config.put("k", 1, timeout=MAX_WAIT)
+
+
+def test_the_lines_of_an_error_become_sentences():
+    error = psycopg.OperationalError("closed\n\tThis means it ended\n\tbefore that.\nrefused\nread from a file\n")
+    expected = "closed. This means it ended before that. refused. read from a file"
+    assert login.describe(parse("postgres://db"), error) == expected
+
+
+def test_a_server_that_restricts_its_catalog_is_assumed_to_have_recovered(account, connect):
+    account.admin("REVOKE SELECT ON pg_database FROM PUBLIC")
+    account.admin(
+        "ALTER FUNCTION pg_last_wal_replay_lsn RENAME TO replaced;"
+        "CREATE FUNCTION pg_catalog.pg_last_wal_replay_lsn() RETURNS pg_lsn LANGUAGE plpgsql "
+        "AS 'BEGIN RAISE feature_not_supported; END'"
+    )
+    found = login.log_in(parse(account.url), may_install=True)
+    found.connection.close()
+    assert found.has_recovered
+    assert connect(account.url).config.put("k", 1, timeout=MAX_WAIT)
 
 
 def test_twenty_workers_start_together_on_an_empty_database_with_one_connection_each(account, connect):

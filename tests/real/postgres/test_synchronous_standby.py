@@ -13,6 +13,7 @@ from coord._backends.postgres import restore, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Read, RowId
+from postgres.test_command import findings
 from support.waiting import LONG_WAIT, until
 from transactions.standby import Standby
 
@@ -61,6 +62,12 @@ def test_a_command_does_not_report_an_unreplicated_commit(standby, url, group, p
         until(standby.cancel_waits, "the commit waits")
         with pytest.raises(coord.Unavailable, match="standby did not confirm"):
             storing.result()
+
+
+def test_doctor_warns_if_commits_skip_the_standby(standby, url, connect):
+    connect()
+    assert findings("--endpoints", url)[1]["standby"]["mark"] == "ok"
+    assert findings("--endpoints", f"{url}?options=-c%20synchronous_commit%3Dlocal")[1]["standby"]["mark"] == "warning"
 
 
 def test_a_notification_does_not_wait_behind_a_stuck_commit_of_the_application(postgres, standby, url, pool):

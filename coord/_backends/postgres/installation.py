@@ -1,0 +1,76 @@
+"""Creates, upgrades and checks the schema during a login. These functions block, and may raise psycopg.Error."""
+
+from __future__ import annotations
+
+import shlex
+
+import psycopg
+
+from coord._backends.postgres import schema
+from coord._backends.postgres.address import Address
+from coord._backends.postgres.dialing import Dialed
+from coord.errors import ConfigurationError, IdentityError, Unavailable
+
+_IS_RESTORING = """SELECT EXISTS (
+    SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore')"""
+#: A restore adds the primary keys after it has loaded all rows.
+_IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL"
+_PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
+    FROM unnest(ARRAY['coord.log', 'coord.snapshot']) t, unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) p"""
+
+
+class SchemaMissing(Unavailable):
+    """The login works, but the database has no schema coord."""
+
+    #: Why a new process would refuse to create the schema, with the remedy, or "".
+    obstacle = ""
+
+
+class SchemaIncomplete(Unavailable):
+    """The schema coord is being restored."""
+
+
+def prepare(dialed: Dialed, address: Address, may_install: bool) -> bool:
+    """Check that the schema is usable, and return whether it is outdated. Change nothing unless `may_install`."""
+    [revision] = dialed.numbers(schema.FIND_REVISION)
+    if not revision:
+        _create(dialed, address, may_install)
+        revision = schema.REVISION
+    if (version := dialed.numbers("SELECT coord.version()")[0]) > schema.VERSION:
+        raise IdentityError(
+            f"The schema coord in {address.shown} has version {version}, but this release of coord supports only "
+            f"version {schema.VERSION}. Nothing was changed. Install the release that the other processes use."
+        )
+    if not dialed.numbers(_IS_COMPLETE)[0]:
+        raise SchemaIncomplete("the schema coord is incomplete. Finish restoring it")
+    if not dialed.numbers(_PRIVILEGES)[0]:
+        raise psycopg.errors.InsufficientPrivilege("it needs SELECT, INSERT and DELETE on the tables")
+    if revision >= schema.REVISION:
+        return False
+    # The old functions still work, so a role that may not replace them can continue.
+    return not may_install or dialed.attempt(schema.install()) is None
+
+
+def _create(dialed: Dialed, address: Address, may_install: bool) -> None:
+    obstacle = _obstacle(dialed, address)
+    if not may_install:
+        missing = SchemaMissing(
+            "the schema coord is missing. Restore it, or restart the application to start an empty group"
+        )
+        missing.obstacle = obstacle
+        raise missing
+    # A new group would collide with the restored rows, and grant locks that are still held.
+    if dialed.numbers(_IS_RESTORING)[0]:
+        raise Unavailable("pg_restore is running, and may be about to restore the schema coord")
+    if obstacle:
+        raise ConfigurationError(obstacle)
+    dialed.run(schema.install())
+
+
+def _obstacle(dialed: Dialed, address: Address) -> str:
+    """Return `SchemaMissing.obstacle`."""
+    [[publications]] = dialed.run(schema.FIND_PUBLICATIONS)
+    if not publications:
+        return ""
+    reason = schema.why_not_published(publications.decode(errors="replace"), shlex.quote(dialed.role))
+    return f"Cannot create the schema coord in {address.shown}: {reason}."

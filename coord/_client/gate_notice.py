@@ -1,4 +1,4 @@
-"""Explains to callers why an elastic group delays their locks or refuses their TTLs.
+"""Explains to callers why a group delays their locks or refuses their TTLs.
 
 See `coord._consensus.machine.gate`.
 """
@@ -38,8 +38,9 @@ class GateNotice:
         if (seconds := self._opens_at - now) <= 0:
             return ""
         return (
-            f"The group is new or was just recovered, and grants no locks for about {math.ceil(seconds)} s more, until "
-            "the leases of any earlier group have ended. Keep waiting, or retry after that time."
+            f"The group grants no locks for about {math.ceil(seconds)} s more, until any earlier holder's lease has "
+            "ended. This is normal after the group or its database has started or recovered. Keep waiting, or retry "
+            "after that time."
         )
 
 

@@ -102,6 +102,12 @@ class LockRequests:
                 waiting.append(request.metric_label)
         return holds, waiting
 
+    def has_late_grant(self) -> bool:
+        """Return whether a lock has been granted whose TTL may have ended before its caller was notified."""
+        locks = self._context.machine.locks
+        late = (request for request in list(self._live) if not request.notified and self._context.now >= request.until)
+        return any(locks.hold(request.session, request.id) for request in late)
+
     def _all(self) -> list[LockRequest]:
         return [*self._live, *self.cache.borrowers()]
 

@@ -721,7 +721,7 @@ def _describe(facts: LockFacts, lock: Lock, pins: Sequence[tuple[str, int, bool]
     delay = min(left.values(), default=0.0)
     pinned = {slot: id for id, slot, shared in pins if slot not in taken and not (shared and lock.shared)}
     if not facts.ready:
-        why = "the group is new or was just recovered, and is not granting locks yet"
+        why = "the group or its database has just started or recovered, and is not granting locks yet"
     elif permits not in (0, lock.permits):
         why = f"it is in use with permits={permits}, and this handle has permits={lock.permits}"
     elif pinned and (lock.permits == 1 or len(taken | pinned.keys()) >= lock.permits):

@@ -76,7 +76,7 @@ def notices(summary: Summary) -> list[str]:
     if summary["needs_epoch"]:
         return [
             "The database was restarted, promoted or restored after the last write. The next process that connects "
-            "ends all sessions, and delays lock grants until their leases have expired."
+            "delays new lock grants until any unrecorded lease has expired."
         ]
     if delay := summary["grants_delayed_s"]:
         return [grant_delay_text(delay)]

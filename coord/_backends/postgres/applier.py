@@ -12,12 +12,12 @@ from coord._backends.postgres.pending import Pending
 from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.silence import SilenceTimer
 from coord._backends.postgres.snapshots import Upload
-from coord._backends.postgres.state import LogState
+from coord._backends.postgres.state import TERM, LogState
 from coord._client.context import Context
 from coord._client.lock_requests import LockRequests
 from coord._client.session import OwnSession
 from coord._client.watches import Watches
-from coord._consensus.machine import replies
+from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.frame import Identity
@@ -71,6 +71,8 @@ class Applier:
         was_synced = self.follower.is_synced
         self._pending = pending
         self.follower.receive(response)
+        if self.follower.has_diverged:
+            self.give_up_session()
         self._publish(notify=False)
         if not self.follower.is_synced:
             self.upload = None
@@ -88,6 +90,35 @@ class Applier:
         self.follower.disconnected()
         self.upload = None
 
+    def give_up_session(self) -> None:
+        """End the lease and its holds permanently, because the log may no longer protect them."""
+        own = self._process.own
+        if not own.leaving and (own.is_open or self.state.machine.has_session(own.lease.session)):
+            own.lease.ended = "expired"
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a recovery is waiting for this process to resume or end its session."""
+        own = self._process.own
+        return not own.leaving and own.lease.session in self.state.recovery.in_doubt
+
+    def resolve_doubt(self) -> list[bytes]:
+        """Return the command that ends a session that is in doubt, or nothing if the next row may resume it."""
+        own = self._process.own
+        lease = own.lease
+        # No row, lost or not, can have expired a session whose lease is still valid.
+        if lease.is_valid(self._process.now) and self._process.now < own.beat_by:
+            return []
+        self.give_up_session()
+        return [commands.expire_session(lease.session, TERM)]
+
+    def _on_recovery(self) -> None:
+        process = self._process
+        self.silence.restart(self.state, process.now)
+        process.own.renew_now()
+        if process.requests.has_late_grant():  # lost rows may have passed that lock on
+            self.give_up_session()
+
     def _apply(self, row: Row) -> None:
         process = self._process
         state = self.state
@@ -96,6 +127,8 @@ class Applier:
         if is_own:
             self._publish(notify=False)
         renewed, outcomes = state.apply(row)
+        if state.recovery.position == row.id.position:
+            self._on_recovery()
         if renewed:
             self.silence.renewed(state, renewed, process.now)
         for session, sequence, reply in outcomes:
@@ -121,6 +154,8 @@ class Applier:
         machine.become(state.machine)  # other threads keep their reference to the machine
         state.machine = machine
         self.follower.state = state
+        if self.is_in_doubt:  # nothing shows that this state includes the rows that this process had seen
+            self.give_up_session()
         self.clock = RowClock(machine.time, process.now)
         self._owes_snapshot = state.has_missed_snapshot
         process.identity = process.identity._replace(group_number=state.group_number)
@@ -139,7 +174,7 @@ class Applier:
         elif reply[0] != replies.SESSION_ENDED and (proposal := process.numbering.end(sequence)) is not None:
             process.counters.write_answered()
             if self.doubtful.hold(self.state, proposal, reply):
-                process.requests.doubtful_until = process.now + self.state.longest_ttl / NANOSECONDS + STALL_SECONDS
+                process.requests.doubtful_until = process.now + self.state.longest_lease / NANOSECONDS + STALL_SECONDS
             else:
                 process.defer(proposal.done, reply)
 

@@ -31,9 +31,12 @@ class Body(NamedTuple):
     commands: Sequence[bytes] = ()
     #: If the row begins an epoch: the command that sets the epoch, and a log index that may have been in use.
     epoch: tuple[bytes, int] | None = None
+    #: The position of the last recovery that the writer has read, in a row that resumes a session or begins an epoch.
+    #: Requires protocol version 6.
+    recovery: int = 0
 
     def encode(self) -> bytes:
-        encoded: bytes = msgpack.packb(self)
+        encoded: bytes = msgpack.packb(self if self.recovery else self[:-1])
         return encoded
 
 

@@ -110,7 +110,7 @@ class Composer:
             self._silent += applier.silence.expired(applier.state, now)
         checks_writes = self._rejections.answer()
         commands = [] if checks_writes else self._take_commands()
-        appends = bool(commands or self._must_renew() or self._silent) or now >= self._tick_at()
+        appends = bool(commands or self._must_renew() or self._silent or applier.is_in_doubt) or now >= self._tick_at()
         listen = (self._process.identity.fingerprint, session) if link.listens and self._listening != session else ()
         save = applier.upload.steps.popleft() if applier.upload and applier.upload.steps else None
         writes = bool(appends or save or applier.to_notify)
@@ -145,11 +145,11 @@ class Composer:
         return holds_lock or (own.has_keys and bool(session.keys))
 
     def _renewed_session(self) -> int:
-        """Return the session that a row renews, or 0 if the application has missed its heartbeat."""
+        """Return the session that a row renews, or 0 if it was given up or the application has missed a beat."""
         own = self._process.own
         # A session's TTL starts with the row that opens it.
-        is_hung = own.is_open and self._process.now >= own.beat_by
-        return 0 if is_hung else self._process.numbering.session
+        must_end = own.is_open and (self._process.now >= own.beat_by or own.lease.ended == "expired")
+        return 0 if must_end else self._process.numbering.session
 
     def _take_commands(self) -> list[bytes]:
         now = self._process.now
@@ -163,6 +163,10 @@ class Composer:
     def _row(self, commands: list[bytes]) -> bytes:
         process = self._process
         ttl = process.options.session_ttl
+        recovery = 0
+        if self._applier.is_in_doubt:
+            recovery = self._applier.state.recovery.position
+            commands = self._applier.resolve_doubt() + commands
         body = Body(
             protocol=self._applier.state.common_protocol(),
             supports=NEWEST,
@@ -172,6 +176,7 @@ class Composer:
             expected=self._applier.clock.expected(process.now, ttl),
             silent=self._silent,
             commands=self._applier.hashes.take_reports() + commands,
+            recovery=recovery,
         )
         self._silent = []
         self._tick_delay = self._rng.uniform(0.1, 1)

@@ -1,5 +1,6 @@
-"""Holds back the denial of a non-blocking acquire while the holder's lease has ended according to the wall clocks.
+"""Holds back the denial of a non-blocking acquire while a lease that has probably ended is being timed.
 
+Either the holder is overdue according to the wall clocks, or a restart may have lost the record of a holder.
 A script that accepted such a denial would exit before it had timed the lease, and so would the next script.
 """
 
@@ -43,5 +44,5 @@ class DoubtfulDenials:
 
 def _is_doubtful(state: LogState, denial: replies.Reply) -> bool:
     if replies.gate_wait(denial):
-        return state.is_gate_overdue
+        return state.is_timing_leases
     return state.is_overdue(state.machine.session_of(denial[1]))

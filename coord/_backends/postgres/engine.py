@@ -234,6 +234,8 @@ class PostgresEngine(EngineBase):
         if self._lifecycle.detect_loss(self.now):
             self._applier.disconnected()
             self._composer.disconnected()
+            if self.link.is_schema_missing:  # a new process may create an empty group at any time
+                self._applier.give_up_session()
 
     def _warn(self) -> None:
         if self.failure is None:

@@ -1,7 +1,7 @@
 """Keeps this process's copy in step with the log, and begins a new epoch if the database may have lost rows.
 
 Invariant: the copy never goes back. If the log no longer contains the copy's last row, a second copy is built from the
-snapshot. It replaces the first only once its epoch and log index are high enough.
+snapshot. It replaces the first only once its tokens and log index are high enough.
 """
 
 from __future__ import annotations
@@ -12,10 +12,9 @@ from coord._backends.postgres.body import Body
 from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read, Row
 from coord._backends.postgres.snapshots import Download
 from coord._backends.postgres.state import LogState
-from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.version import NEWEST
-from coord._member.epoch import epoch_at, gate_command
+from coord._member.epoch import gate_command, start_command
 from coord._member.snapshots import Background
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError, CoordError
@@ -49,7 +48,7 @@ class Follower:
         self._download: Download | None = Download(options, background)
         self._rebuilt: LogState | None = None
         #: The log is known to have lost rows that `state` includes.
-        self._has_diverged = False
+        self.has_diverged = False
         self._needs_epoch = False
 
     def disconnected(self) -> None:
@@ -73,20 +72,22 @@ class Follower:
 
     def _epoch_row(self, state: LogState, now: float, has_recovered: bool) -> bytes:
         known = self.state
-        ttl = max(state.longest_ttl, known.longest_ttl, int(self._options.session_ttl * NANOSECONDS))
-        if state.last.position or has_recovered:
-            newest = max(state.machine, known.machine, key=lambda machine: machine.epoch)
-            try:
-                command = gate_command(newest, now, ttl / NANOSECONDS, recovered=bool(state.last.position))
-            except ValueError as error:
-                raise ConfigurationError(str(error)) from error
-        else:
-            # A new group grants locks immediately. The previous minute keeps its epoch below that of any successor.
-            command = commands.set_epoch(max(1, epoch_at(now) - 1))
-        protocol = state.machine.protocol if state.last.position else NEWEST
-        return Body(
-            protocol, NEWEST, 0, ttl, int(now * NANOSECONDS), epoch=(command, known.machine.applied_index)
-        ).encode()
+        ttl = max(state.longest_lease, known.longest_lease, int(self._options.session_ttl * NANOSECONDS))
+        has_rows = bool(state.last.position)
+        # If the row that raised the protocol version was lost, processes of an older release may be running again.
+        protocol = state.machine.protocol if has_rows else NEWEST
+        used = known.machine.token
+        try:
+            if has_rows or has_recovered:
+                seconds = ttl / NANOSECONDS
+                command = gate_command(state.machine, now, seconds, protocol=protocol, recovered=has_rows, used=used)
+            else:
+                command = start_command(now)
+        except ValueError as error:
+            raise ConfigurationError(str(error)) from error
+        epoch = command, known.machine.applied_index
+        clock = int(now * NANOSECONDS)
+        return Body(protocol, NEWEST, 0, ttl, clock, epoch=epoch, recovery=state.recovery.position).encode()
 
     def receive(self, response: Page | Fetched) -> None:
         self.problem = ""
@@ -102,7 +103,7 @@ class Follower:
         if self._rebuilt is not None:
             self.problem = CLAIMED if page.head == CLAIM_POSITION else _MISSING
         elif page.is_known is False:
-            self._has_diverged = True
+            self.has_diverged = True
         self.is_synced = self._needs_epoch = False
         self._download, self._rebuilt = Download(self._options, self._background), None
 
@@ -120,17 +121,17 @@ class Follower:
         self._needs_epoch = is_at_head and not is_usable
         self.is_synced = is_usable and (is_at_head or self.is_synced)
         if rebuilt is not None and self.is_synced:
-            if self._has_diverged:
+            if self.has_diverged:
                 _log.warning(
                     "PostgreSQL has lost writes that this process had seen, as after a failover or a restore. The "
                     "config map and job records are now older, so jobs may run again."
                 )
-            self._rebuilt, self._has_diverged = None, False
+            self._rebuilt, self.has_diverged = None, False
             self._install(rebuilt)
 
     def _may_replace(self, rebuilt: LogState) -> bool:
         """Return whether tokens and revisions keep increasing if `rebuilt` replaces the current copy."""
         old, new = self.state.machine, rebuilt.machine
-        is_same_history = not self._has_diverged and self.state.group_number in (0, rebuilt.group_number)
-        is_later_epoch = new.epoch > old.epoch or (is_same_history and new.epoch == old.epoch)
+        is_same_history = not self.has_diverged and self.state.group_number in (0, rebuilt.group_number)
+        is_later_epoch = new.token_base > old.token_base or (is_same_history and new.token_base == old.token_base)
         return is_later_epoch and new.applied_index >= old.applied_index

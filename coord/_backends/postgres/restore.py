@@ -18,7 +18,7 @@ from coord._consensus.machine.move import Move
 from coord._consensus.machine.roster import Roster
 from coord._consensus.machine.state_snapshot import MachineState
 from coord._consensus.wire.version import NEWEST
-from coord._member.epoch import epoch_at, gate_command
+from coord._member.epoch import gate_command, start_command
 from coord.errors import ConfigurationError, Conflict, OutcomeUnknown, Unavailable
 from coord.options import Options
 
@@ -33,10 +33,10 @@ def restore(database: Database, backup: MachineState, now: float) -> LogState:
     ttls = [session.ttl for session in machine.sessions.values()]
     ttl = max(int(Options().session_ttl * NANOSECONDS), machine.locks.gate.ttl_max, *ttls)
     try:
-        gate = gate_command(machine, now, ttl / NANOSECONDS, recovered=True)
+        gate = gate_command(machine, now, ttl / NANOSECONDS, protocol=NEWEST, recovered=True)
     except ValueError as error:
         raise ConfigurationError(str(error)) from error
-    # The row ends the old group's sessions, and skips the tokens and revisions that it may have used.
+    machine.transactions.id_prefix = 0
     _store(database, state, _first_row(state, now, ttl, gate))
     return state
 
@@ -51,9 +51,7 @@ def finish_move(database: Database, closed: MachineState, now: float, claim: byt
     machine.move = Move(claim=claim.decode())  # shows that this move is complete
     # No lease of the old group is left, so locks are granted immediately, as in a new group.
     machine.skip(machine.applied_index + INDEX_GAP, machine.time)
-    epoch = commands.set_epoch(max(machine.epoch + 1, epoch_at(now) - 1))
-    expiries = [commands.expire_session(session, TERM) for session in machine.sessions]
-    _store(database, state, _first_row(state, now, 0, epoch, *expiries), claim)
+    _store(database, state, _first_row(state, now, 0, start_command(now, machine.token)), claim)
 
 
 def read_claim(database: Database) -> bytes | None:
@@ -82,12 +80,14 @@ def _state_of(old: MachineState) -> LogState:
     return state
 
 
-def _first_row(state: LogState, now: float, ttl: int, set_epoch: bytes, *more: bytes) -> bytes:
+def _first_row(state: LogState, now: float, ttl: int, set_epoch: bytes) -> bytes:
+    """Return a row that ends the old group's sessions, and skips the tokens and revisions that it may have used."""
     machine = state.machine
+    expiries = [commands.expire_session(session, TERM) for session in machine.sessions]
     # An elastic group limits session TTLs. Only a leader would ever raise that limit.
     unlimited = [commands.limit_ttl(0)] if machine.locks.gate.ttl_max else []
     epoch = set_epoch, machine.applied_index + INDEX_GAP
-    return Body(NEWEST, NEWEST, 0, ttl, int(now * NANOSECONDS), commands=[*unlimited, *more], epoch=epoch).encode()
+    return Body(NEWEST, NEWEST, 0, ttl, int(now * NANOSECONDS), commands=[*unlimited, *expiries], epoch=epoch).encode()
 
 
 def _store(database: Database, state: LogState, body: bytes, claim: bytes | None = None) -> None:

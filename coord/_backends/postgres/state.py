@@ -7,25 +7,27 @@ from typing import NamedTuple
 
 import msgpack
 
-from coord._backends.backup.new_group import derive_initial_state
+from coord._backends.backup.new_group import derive_initial_state, without_history
 from coord._backends.postgres.body import Body, check_protocol, damaged, decode
 from coord._backends.postgres.link import Row, RowId
 from coord._consensus.machine import command_checks, commands
 from coord._consensus.machine.sessions import ending_key
 from coord._consensus.machine.state_machine import Machine, Outcome
 from coord._consensus.machine.state_snapshot import read_state
-from coord._consensus.wire.version import NEWEST
+from coord._consensus.wire.version import NEWEST, active
 from coord.options import Options
 
 #: The log has no leader, so all commands have the same Raft term.
 TERM = 1
-#: Log indexes skipped when rows may have been lost, so that no revision is reused. A token has room for 32,768 gaps.
+#: Log indexes skipped when rows may have been lost, so that no revision is reused.
 _INDEX_GAP = 1 << 24
 #: A snapshot is due when the rows since the last one weigh this much, or as much as the config map if that is more. A
 #: row weighs its size plus `_ROW_WEIGHT`.
 _CHECKPOINT_WEIGHT, _ROW_WEIGHT = 4 << 20, 2 << 10
 #: The rows since this many earlier checkpoints are kept, so that a slow process rarely needs a snapshot.
 _CHECKPOINTS_KEPT = 4
+#: In a report of silence, this session stands for those that only lost rows have recorded.
+LOST_SESSIONS = 0
 
 
 class Renewal(NamedTuple):
@@ -38,6 +40,16 @@ class Renewal(NamedTuple):
     supports: int
     #: Nanoseconds that other processes have since waited for the next renewal, measured on their monotonic clocks.
     silence: int = 0
+
+
+class Recovery(NamedTuple):
+    """The last row that began an epoch and kept the sessions. Requires protocol version 6."""
+
+    position: int = 0
+    #: Nanoseconds for which it closed the lock gate. 0 once the gate has opened.
+    wait: int = 0
+    #: The sessions that lost rows may have ended, until their processes resume them.
+    in_doubt: tuple[int, ...] = ()
 
 
 def lease_bound(ttl: int) -> int:
@@ -53,8 +65,9 @@ class LogState:
         self.last = RowId()
         #: Distinguishes this group from an earlier one with the same name.
         self.group_number = 0
-        #: The longest session TTL that any process has used.
-        self.longest_ttl = 0
+        #: The longest session TTL that any process has used. It determines the wait before protocol version 6.
+        self._longest_ttl = 0
+        self.recovery = Recovery()
         #: By session. Every live session has one.
         self.renewals: dict[int, Renewal] = {}
         #: The positions of the latest rows at which a snapshot was due, oldest first.
@@ -86,10 +99,24 @@ class LogState:
         kept = max(1, _CHECKPOINTS_KEPT * _CHECKPOINT_WEIGHT // interval)
         return self.checkpoints[-kept - 1] if len(self.checkpoints) > kept else 0
 
+    @property
+    def keeps_sessions(self) -> bool:
+        """Whether sessions can continue in a new epoch."""
+        return active("exact epochs", self.machine.protocol)
+
+    @property
+    def longest_lease(self) -> int:
+        """Nanoseconds for which a lease that this state knows of can last."""
+        if not self.keeps_sessions:
+            return self._longest_ttl
+        ttls = (session.ttl for session in self.machine.sessions.values())
+        return max(0, self._leases_end - self.machine.time, *ttls)
+
     def common_protocol(self) -> int:
         """Return the newest protocol version that this process and all live sessions support."""
-        if self.machine.protocol == NEWEST:
-            return NEWEST
+        # While the gate is closed, the processes of an older release may be about to open their sessions again.
+        if self.machine.protocol == NEWEST or self.machine.locks.gate.opens_at:
+            return self.machine.protocol
         return min([NEWEST, *(renewal.supports for renewal in self.renewals.values())])
 
     def is_overdue(self, session: int) -> bool:
@@ -104,9 +131,9 @@ class LogState:
         return lease_bound(ttl) if self.is_overdue(session) else ttl
 
     @property
-    def is_gate_overdue(self) -> bool:
-        """Whether the lock gate stays closed only because no process has watched the lost leases run out."""
-        return 0 < self.machine.locks.gate.opens_at == self._leases_end
+    def is_timing_leases(self) -> bool:
+        """Whether the lock gate stays closed only until a process has watched the lost leases run out."""
+        return bool(self.recovery.wait) or 0 < self.machine.locks.gate.opens_at == self._leases_end
 
     # -- applying rows
 
@@ -125,12 +152,15 @@ class LogState:
         if position != self.last.position + 1:
             raise damaged(f"coord.log lacks row {self.last.position + 1}")
         body = decode(position, row.body)
-        machine.protocol, self.longest_ttl = max(machine.protocol, body.protocol), max(self.longest_ttl, body.ttl)
+        machine.protocol = max(machine.protocol, body.protocol)
+        self._longest_ttl = max(self._longest_ttl, body.ttl)
         if position > 1:
             self._advance_time(row.id.wall, body)
         self.last, self._clock = row.id, body.clock
         if body.epoch is not None:
-            self._begin_epoch(*body.epoch)
+            self._begin_epoch(*body.epoch, body.recovery)
+        if self.recovery.wait:
+            self._continue_recovery(body)
         if (due := machine.next_due()) is not None and due <= machine.time:
             self._run(commands.tick())
         for report in body.silent:
@@ -157,30 +187,73 @@ class LogState:
             locks.ttls.postpone(gap)
             if locks.gate.opens_at and self._leases_end > machine.time:
                 self._leases_end += gap
-                locks.gate = locks.gate._replace(opens_at=max(locks.gate.opens_at, self._leases_end))
+                self._open_gate_at(max(locks.gate.opens_at, self._leases_end))
             machine.clock.advance(machine.time + gap)
 
-    def _begin_epoch(self, command: bytes, used_index: int) -> None:
+    def _begin_epoch(self, command: bytes, used_index: int, seen_recovery: int) -> None:
         machine = self.machine
-        operation, epoch, *_ = command_checks.decode(command, machine.protocol)
-        if epoch <= machine.epoch:
-            return  # another process was first
+        operation, number, *arguments = command_checks.decode(command, machine.protocol)
+        if self.keeps_sessions:
+            is_first = operation == commands.BEGIN_EPOCH and seen_recovery == self.recovery.position
+        else:
+            is_first = number > machine.epoch
+        if not is_first:
+            return  # another process has begun the epoch
         self.group_number = self.group_number or self.last.wall
-        if operation == commands.SET_EPOCH:
-            self._run(command)
-            return
+        wait = arguments[0] if arguments else 0
         gap = _INDEX_GAP + max(0, used_index - machine.applied_index)
-        machine.restore(derive_initial_state(machine, TERM, gap, command).chunks())
-        self._leases_end = machine.time + lease_bound(self.longest_ttl)
+        if not wait:
+            self._run(command)
+        elif self.keeps_sessions:
+            self._begin_recovery(command, gap)
+        else:
+            machine.restore(derive_initial_state(machine, TERM, gap, command).chunks())
+            self._leases_end = machine.time + lease_bound(self._longest_ttl)
+
+    def _begin_recovery(self, command: bytes, gap: int) -> None:
+        machine = self.machine
+        machine.skip(machine.applied_index + gap, machine.time)
+        self._run(command)
+        machine.restore(without_history(machine).chunks())
+        # A session with a longer TTL may have opened since the row's writer chose the wait.
+        wait = max(machine.locks.gate.remaining(machine.time), self.longest_lease)
+        self._open_gate_at(machine.time + wait)
+        self._leases_end = max(self._leases_end, machine.time + lease_bound(wait))
+        self.recovery = Recovery(self.last.position, wait, tuple(sorted(self.renewals)))
+
+    def _continue_recovery(self, body: Body) -> None:
+        machine = self.machine
+        position, wait, in_doubt = self.recovery
+        if body.recovery == position:
+            in_doubt = tuple(session for session in in_doubt if session != body.session)
+        is_timed = (LOST_SESSIONS, position, wait) in body.silent
+        if not is_timed and machine.time < machine.locks.gate.opens_at:
+            self.recovery = Recovery(position, wait, in_doubt)
+            return
+        # Otherwise, a reader could join a shared hold that lost rows have ended, and get its outdated token.
+        for session in filter(machine.has_session, in_doubt):
+            self._expire(session)
+        self.recovery = Recovery(position)
+        self._leases_end = 0
+        self._open_gate_at(max(1, machine.time))
+
+    def _open_gate_at(self, time: int) -> None:
+        locks = self.machine.locks
+        locks.gate = locks.gate._replace(opens_at=time)
 
     def _record_silence(self, session: int, position: int, silence: int) -> None:
         machine, renewal = self.machine, self.renewals.get(session)
         if renewal is None or renewal.position != position or not machine.has_session(session):
             return
         self.renewals[session] = renewal._replace(silence=max(silence, renewal.silence))
-        if silence < self.silence_needed(session):
-            return
-        record, locks = machine.sessions[session], machine.locks
+        if silence >= self.silence_needed(session):
+            self._expire(session)
+
+    def _expire(self, session: int) -> None:
+        machine = self.machine
+        locks = machine.locks
+        record = machine.sessions[session]
+        renewal = self.renewals[session]
         holds = [hold for request in sorted(record.requests) if (hold := locks.hold(session, request))]
         self._run(commands.expire_session(session, TERM))
         # A lock-delay counts from the end of the TTL, which is long past if no process was running at that time.
@@ -197,7 +270,8 @@ class LogState:
         renewed = machine.has_session(session) and not (
             session in renewals
             and (
-                machine.store.value(ending_key(session)) is not None
+                session in self.recovery.in_doubt
+                or machine.store.value(ending_key(session)) is not None
                 or any(holder == session for holder, _ in machine.locks.ttls.undelivered)
             )
         )
@@ -211,12 +285,19 @@ class LogState:
 
     def header(self) -> bytes:
         """Encode everything except the state machine's own snapshot."""
-        encoded: bytes = msgpack.packb(
-            (
-                *(self.machine.protocol, self.group_number, self.longest_ttl, list(self.renewals.items())),
-                *(self.checkpoints, self._weight, self._clock, self._leases_end),
-            )
-        )
+        fields: list[object] = [
+            self.machine.protocol,
+            self.group_number,
+            self._longest_ttl,
+            list(self.renewals.items()),
+            self.checkpoints,
+            self._weight,
+            self._clock,
+            self._leases_end,
+        ]
+        if self.keeps_sessions:
+            fields += self.recovery
+        encoded: bytes = msgpack.packb(fields)
         return encoded
 
     def restore(self, row: RowId, header: bytes, chunks: Iterable[bytes], yield_gil: Callable[[], None]) -> None:
@@ -224,8 +305,9 @@ class LogState:
         try:
             protocol, *fields = msgpack.unpackb(header, use_list=False)
             check_protocol(protocol)
-            self.group_number, self.longest_ttl, renewals, self.checkpoints, *fields = fields
-            self._weight, self._clock, self._leases_end = fields
+            self.group_number, self._longest_ttl, renewals, self.checkpoints, *fields = fields
+            self._weight, self._clock, self._leases_end, *recovery = fields
+            self.recovery = Recovery(*recovery)
             self.renewals = {session: Renewal(*renewal) for session, renewal in renewals}
             state = read_state(chunks, yield_gil)
         except (ValueError, TypeError, msgpack.UnpackException) as error:

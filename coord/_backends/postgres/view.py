@@ -23,7 +23,7 @@ class _Position(NamedTuple):
     """The parent's copy at a fork. The watches have received all its changes, as forks wait for the loop iteration."""
 
     group_number: int
-    epoch: int
+    token_base: int
     store: ConfigStore
 
 
@@ -53,7 +53,7 @@ class PostgresView(RefusingView, LocalView):
         """Detach `watch` from the parent's copy in a forked child, and return its position."""
         copy = self.copy
         copy.watches.discard(watch)
-        current = _Position(copy.identity.group_number, copy.machine.epoch, copy.machine.store)
+        current = _Position(copy.identity.group_number, copy.machine.token_base, copy.machine.store)
         return self._resuming.pop(watch, current)
 
     def resume(self, watch: Watch, position: _Position) -> None:
@@ -67,7 +67,7 @@ class PostgresView(RefusingView, LocalView):
             watch.end(IdentityError("The group has been recreated since this process forked. Open a new watch."))
             return
         # A new epoch may have lost changes that the watch has received.
-        changes = machine.changes_since(before) if position.epoch == machine.epoch else None
+        changes = machine.changes_since(before) if position.token_base == machine.token_base else None
         if changes is None:
             differences = position.store.differences(machine.store)
             if watch.would_miss(before) and (differences or machine.store.revision != before):

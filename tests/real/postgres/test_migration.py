@@ -81,7 +81,7 @@ def test_keys_and_job_records_are_kept_and_sessions_end(old, at, connect):
 @pytest.mark.slow
 def test_tokens_continue_above_the_old_groups(old, at, connect, monkeypatch):
     file, token, _ = old
-    # Grants wait for the end of the new epoch's minute.
+    # Grants wait until the clock has passed the old group's tokens, which are up to a minute ahead.
     end_of_next_minute = (time.time() // 60 + 2) * 60 - 0.1
     monkeypatch.setattr("coord.cli.database_backup.timestamp", lambda: end_of_next_minute)
     output("snapshot", "restore", file, *at)

@@ -74,7 +74,7 @@ class Source(ExitStack):
         assert new.config["k"] == self.value
         assert new.config.put("k", self.value) > self.revision
         with new.lock("l") as hold:
-            assert hold.token >> 39 > self.token >> 39
+            assert hold.token > self.token
 
 
 @pytest.fixture

@@ -136,10 +136,10 @@ class Postgres:
 
         until(answers, "PostgreSQL")
 
-    def stop(self):
-        """Shut down immediately, as in a crash. Unlike `kill`, this frees the server's shared memory."""
+    def stop(self, signal_number=signal.SIGQUIT):
+        """Shut down, by default as in a crash. Unlike `kill`, this frees the server's shared memory."""
         if self.running:
-            self._process.send_signal(signal.SIGQUIT)
+            self._process.send_signal(signal_number)
             self._process.wait(MAX_WAIT)
 
     def kill(self):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from coord._backends.postgres.applier import Applier
 from coord._backends.postgres.composer import Composer
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.follower import Follower
 from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.state import LogState
+from coord._member import epoch
 from postgres.memory_database import Database
 from simulation.rewrite import Edit
 
@@ -30,12 +32,104 @@ MUTANTS = {
     "a new epoch has no gate": Mutant(
         "failover_loses_a_grant",
         "two holders",
-        Edit(
-            LogState,
-            "_begin_epoch",
-            "self._leases_end = ",
-            "machine.locks.gate = machine.locks.gate._replace(opens_at=0); _ = ",
-        ),
+        Edit(LogState, "_begin_recovery", "machine.time + wait)", "machine.time)"),
+    ),
+    "no session resumes": Mutant(
+        "restarts_keep_valid_locks",
+        "lost lock",
+        Edit(Applier, "resolve_doubt", "lease.is_valid(self._process.now)", "False"),
+    ),
+    "a session resumes without a valid lease": Mutant(
+        "failover_loses_an_expiry",
+        "two holders",
+        Edit(Applier, "resolve_doubt", "lease.is_valid(self._process.now)", "True"),
+    ),
+    "any row resumes a session": Mutant(
+        "failover_loses_an_expiry",
+        "two holders",
+        Edit(LogState, "_continue_recovery", "body.recovery == position", "True"),
+    ),
+    "a session in doubt is renewed": Mutant(
+        "failover_loses_an_expiry",
+        "two holders",
+        Edit(LogState, "_renew", "session in self.recovery.in_doubt", "False"),
+    ),
+    "a session in doubt outlasts the gate": Mutant(
+        "failover_revives_a_shared_hold",
+        "falling token",
+        Edit(LogState, "_continue_recovery", "self._expire(session)", "pass"),
+    ),
+    "a late grant is kept": Mutant(
+        "failover_loses_the_expiry_of_an_unseen_grant",
+        "two holders",
+        Edit(Applier, "_on_recovery", "process.requests.has_late_grant()", "False"),
+    ),
+    "a session resumes from a snapshot": Mutant(
+        "failover_loses_a_release_before_a_compaction",
+        "stuck",
+        Edit(Applier, "_install", "if self.is_in_doubt", "if False"),
+    ),
+    "the wait ignores the leases in the writer's copy": Mutant(
+        "second_failover_follows_a_lost_long_lease",
+        "two holders",
+        Edit(Follower, "_epoch_row", "known.longest_lease, ", ""),
+    ),
+    "the wait ignores later sessions": Mutant(
+        "long_session_opens_before_a_delayed_epoch",
+        "two holders",
+        Edit(LogState, "_begin_recovery", "self.longest_lease", "0"),
+    ),
+    "the wait is timed from before the epoch": Mutant(
+        "failover_is_hidden_from_a_running_worker",
+        "two holders",
+        Edit(Applier, "_on_recovery", "self.silence.restart(self.state, process.now)", "pass"),
+    ),
+    "the wait ignores clock skew": Mutant(
+        "failover_loses_an_epoch_from_a_fast_clock",
+        "falling token",
+        Edit(epoch, "gate_command", "ahead + CLOCK_SKEW", "ahead"),
+    ),
+    "a past TTL lengthens the wait": Mutant(
+        "scripts_wake_a_sleeping_database", "stuck", Edit(LogState, "longest_lease", "not self.keeps_sessions", "True")
+    ),
+    "a single attempt fails during the wait": Mutant(
+        "scripts_wake_a_sleeping_database",
+        "stuck",
+        Edit(LogState, "is_timing_leases", "bool(self.recovery.wait)", "False"),
+    ),
+    "only the cluster time ends the wait": Mutant(
+        "scripts_keep_starting_after_a_restart", "stuck", Edit(LogState, "_continue_recovery", "not is_timed and ", "")
+    ),
+    "every worker begins an epoch": Mutant(
+        "workers_begin_an_epoch_together",
+        "repeated recovery",
+        Edit(LogState, "_begin_epoch", "seen_recovery == self.recovery.position", "True"),
+    ),
+    "holds outlast the schema": Mutant(
+        "schema_is_dropped_and_created_again",
+        "two holders",
+        Edit(PostgresEngine, "_check_connection", "self.link.is_schema_missing", "False"),
+    ),
+    "holds outlast their rows": Mutant(
+        "rows_are_deleted", "two holders", Edit(Applier, "receive", "self.follower.has_diverged", "False")
+    ),
+    "a new group starts at a whole minute": Mutant(
+        "rows_are_deleted",
+        "falling token",
+        Edit(Follower, "_epoch_row", "start_command(now)", "start_command(now // 60 * 60)"),
+    ),
+    "the protocol version rises during the wait": Mutant(
+        "restart_beside_an_older_worker",
+        "stopped process",
+        Edit(LogState, "common_protocol", " or self.machine.locks.gate.opens_at", ""),
+    ),
+    "an epoch repeats a lost upgrade": Mutant(
+        "newer_worker_recovers_a_lost_upgrade",
+        "stopped process",
+        Edit(Follower, "_epoch_row", "state.machine.protocol", "known.machine.protocol"),
+    ),
+    "a snapshot omits the recovery": Mutant(
+        "", "different states", Edit(LogState, "restore", "Recovery(*recovery)", "Recovery()")
     ),
     "an older state is adopted": Mutant(
         "failover_loses_writes_that_a_frozen_process_saw",
@@ -114,9 +208,7 @@ MUTANTS = {
     "a failover keeps the epoch's tokens": Mutant(
         "",
         "falling token",
-        Edit(
-            LogState, "_begin_epoch", "self._leases_end = ", "machine.locks.token_base = 1 << 39; self._leases_end = "
-        ),
+        Edit(LogState, "_begin_recovery", "self.recovery = ", "machine.locks.token_base &= -1 << 39; self.recovery = "),
     ),
     "old rows are kept": Mutant("", "unbounded log", Edit(LogState, "keep_from", "> kept", "> 100")),
     "polling does not slow down": Mutant(

@@ -48,17 +48,18 @@ class Invariants:
         self.grants += 1
         self.check_holders()
         before = self._tokens.get(request.name, 0)
-        require(request.token > before, "falling token", f"{worker.name} got {request.token:x} after {before:x}")
+        is_rising = request.token > before or (request.shared and request.token == before)
+        require(is_rising, "falling token", f"{worker.name} got {request.token:x} after {before:x}")
         self._tokens[request.name] = request.token
 
     def check_holders(self) -> None:
         """Check mutual exclusion. Call this after each iteration, because a renewal can make a hold valid again."""
-        holders: dict[str, Worker] = {}
+        holders: dict[str, LockRequest] = {}
         for request, worker in self.holds.items():
             if worker.is_valid(request):
-                if other := holders.get(request.name):
-                    raise Violation(f"two holders: {other.name} and {worker.name} hold {request.name}")
-                holders[request.name] = worker
+                other = holders.setdefault(request.name, request)
+                if other is not request and not (other.shared and request.shared):
+                    raise Violation(f"two holders: {self.holds[other].name} and {worker.name} hold {request.name}")
 
     def changed(self, row: RowId, change: KeyChange) -> None:
         if change.record is None:

@@ -33,6 +33,7 @@ class Database:
         self.clock_offset, self.clock_rate = 0.0, 1.0
         #: The probability that storing a part of a snapshot fails.
         self.save_failures = 0.0
+        self.has_schema = True
 
     def contains(self, row: RowId) -> bool:
         """Return whether `row` is in the log, or has been compacted."""
@@ -112,6 +113,13 @@ class Database:
         self.timeline.after(seconds, self._load, copy, "snapshot" if log_first else "log")
         self.timeline.after(seconds, setattr, self, "is_restoring", False)
 
+    def drop_schema(self) -> None:
+        """Delete the tables, and restart cleanly. The next new process creates an empty group."""
+        self.tables = Tables()
+        self._commits = [(self.timeline.now, self.tables)]
+        self.has_schema = False
+        self.has_recovered = False
+
     def _load(self, copy: Tables, table: str) -> None:
         if table == "log":
             self.tables, self.is_intact = replace(self.tables, log=copy.log, lineage=copy.lineage), False
@@ -132,6 +140,7 @@ class MemoryLink:
         self._database, self._timeline, self._rng, self._wake = database, database.timeline, rng, wake
         self.problem, self.refusal, self.listens = "this process has not connected yet", None, listens
         self.notified = self.has_recovered = self.is_open = False
+        self.is_schema_missing = False
         self.progress = self.requests = 0
         #: The probability that a message is delayed by up to several seconds.
         self.delays = 0.0
@@ -142,10 +151,14 @@ class MemoryLink:
         self._response: Page | Fetched | None = None
 
     def dial(self, may_install: bool) -> Callable[[], None]:
+        self._database.has_schema |= may_install
         return self._adopt
 
     def _adopt(self) -> None:
-        if self._database.is_up and self._timeline.now >= self.blocked_until:
+        self.is_schema_missing = not self._database.has_schema
+        if self.is_schema_missing:
+            self.problem = "the schema coord is missing"
+        elif self._database.is_up and self._timeline.now >= self.blocked_until:
             self.is_open, self.has_recovered = True, self._database.has_recovered
             self._database.links.append(self)
         else:
@@ -178,6 +191,10 @@ class MemoryLink:
     def _execute(self, connection: int, request: Read | Fetch) -> None:
         database = self._database
         if not database.is_up:
+            return
+        if not database.has_schema:
+            self.is_schema_missing = True
+            self.drop("the schema coord is missing")
             return
         if isinstance(request, Fetch):
             self._transmit(self._deliver, connection, database.fetch(request))

@@ -11,7 +11,7 @@ from postgres.virtual_group import Group
 
 SCENARIOS: dict[str, Callable[[Group], None]] = {}
 #: The longest gate after one failover, and a margin.
-_GATE_SECONDS = 135
+_GATE_SECONDS = 13
 
 
 def scenario(function: Callable[[Group], None]) -> Callable[[Group], None]:
@@ -83,8 +83,7 @@ def expiry_is_overtaken_by_a_renewal(group: Group) -> None:
         if not delayed and request.body and decode(0, request.body).silent:
             delayed.append(request)
             other.link.blocked_until = group.timeline.now + 1
-            holder.frozen_until = 0
-            holder.wake()
+            holder.thaw()
         send(request)
 
     other.link.send = send_slowly

@@ -9,10 +9,10 @@ from unittest import mock
 
 from coord._backends.postgres import snapshots, state
 from coord._client.lock_request import GRANTED, LockRequest
-from coord.options import Options
 from coord.testing.timeline import Timeline
 from postgres.invariants import Invariants, require
 from postgres.memory_database import Database
+from postgres.older_release import older
 from postgres.virtual_worker import Worker
 
 _EVENTS_MAX = 2_000_000
@@ -30,17 +30,22 @@ class Group(ExitStack):
         self.workers: list[Worker] = []
 
     def __enter__(self) -> Group:
+        self._shorten(state, snapshots)
+        return self
+
+    def _shorten(self, state: Any, snapshots: Any) -> None:
         self.enter_context(mock.patch.object(state, "_CHECKPOINT_WEIGHT", self.checkpoint_rows * state._ROW_WEIGHT))
         self.enter_context(mock.patch.object(snapshots, "CHUNK_BYTES", 100))
-        return self
 
     @property
     def alive(self) -> list[Worker]:
         return [worker for worker in self.workers if worker.is_alive]
 
-    def spawn(self, **options: Any) -> Worker:
+    def spawn(self, *, is_older: bool = False, **options: Any) -> Worker:
+        if is_older:
+            self._shorten(older("_backends.postgres.state"), older("_backends.postgres.snapshots"))
         name = f"w{len(self.workers)}"
-        self.workers.append(Worker(name, self.seed, self.database, self.invariants, Options(**options), self.listens))
+        self.workers.append(Worker(name, self.seed, self.database, self.invariants, options, self.listens, is_older))
         return self.workers[-1]
 
     def start(self, **options: Any) -> Worker:

@@ -5,52 +5,44 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
+from importlib import import_module
 from typing import Any
-from unittest import mock
 
-from coord._backends.postgres.applier import Applier
-from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.link import Row
 from coord._backends.postgres.state import LogState
-from coord._client.lease import HoldLease
 from coord._client.lock_request import GRANTED, LockRequest, ignore
 from coord._client.reads import Read
-from coord._client.watches import Watch
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord.errors import ClosedError
-from coord.options import Options
 from coord.testing.random_streams import stream
 from postgres.invariants import Acknowledged, Invariants, require
 from postgres.memory_database import UNIX_START, Database, MemoryLink
+from postgres.older_release import OlderLink, older
 
 _STOP_SECONDS = 5.0
 #: Hashing is slow, so states are compared only at every few rows.
 _COMPARE_EVERY = 8
 
 
-class _CheckedApplier(Applier):
-    worker: Worker
-
-    def _apply(self, row: Row) -> None:
-        invariants, revision = self.worker.invariants, self.state.machine.store.revision
-        super()._apply(row)
-        if self.state.machine.store.revision != revision:
-            for change in self.state.machine.changes_since(revision) or ():
-                invariants.changed(row.id, change)
-        if not row.id.position % _COMPARE_EVERY:
-            invariants.check_state(self.worker, self.state)
-
-    def _install(self, state: LogState) -> None:
-        require(state.machine.applied_index >= self.state.machine.applied_index, "older state", self.worker.name)
-        super()._install(state)
-        self.worker.invariants.check_state(self.worker, self.state)
+def _current(module: str) -> Any:
+    return import_module(f"coord.{module}")
 
 
 class Worker:
     def __init__(
-        self, name: str, seed: int, database: Database, invariants: Invariants, options: Options, listens: bool
+        self,
+        name: str,
+        seed: int,
+        database: Database,
+        invariants: Invariants,
+        settings: dict[str, Any],
+        listens: bool,
+        is_older: bool,
     ) -> None:
+        """Start a worker with the options in `settings`. It runs release 0.4.0 if `is_older`."""
+        self.is_older = is_older
+        self._module = older if is_older else _current
+        options = self._module("options").Options(**settings)
         self.name, self.invariants, self.timeline = name, invariants, database.timeline
         self._rng = rng = stream(seed, name)
         self._origin = rng.uniform(0, 1e4)
@@ -59,24 +51,32 @@ class Worker:
         self.is_alive, self.stop_by = True, math.inf
         #: Whether the scenario expects the engine to stop with an error.
         self.may_fail = False
+        #: Whether it may stop because the group's protocol version has risen.
+        self.may_be_outdated = False
         self._calls: list[Callable[[], object]] = []
         self._reads: list[Read] = []
         self._due, self._spins, self._writes = math.inf, 0, 0
         self._seen = 0, 0, 0
-        self.link = MemoryLink(database, rng, self.wake, listens)
-        with mock.patch("coord._backends.postgres.engine.Applier", _CheckedApplier):
-            self.engine = PostgresEngine(
-                *(self.link, "group", name, options),
-                background=self._background,
-                wall_clock=lambda: UNIX_START + self.timeline.now + self.clock_offset,
-                rng=stream(seed, name, "engine"),
-                now=self.clock(),
-            )
-        self.engine._applier.worker = self
+        self.link = (OlderLink if is_older else MemoryLink)(database, rng, self.wake, listens)
+        self.engine = self._module("_backends.postgres.engine").PostgresEngine(
+            self.link,
+            "group",
+            name,
+            options,
+            background=self._background,
+            wall_clock=lambda: UNIX_START + self.timeline.now + self.clock_offset,
+            rng=stream(seed, name, "engine"),
+            now=self.clock(),
+        )
+        follower = self.engine._follower
+        follower._apply = partial(self._check_apply, follower._apply)
+        follower._install = partial(self._check_install, follower._install)
         #: The config map as a reader of the watch knows it, and the revision of the last event.
         self._watched: dict[str, bytes] = {}
         self._watched_revision = 0
-        self._watch = Watch("", conflate=True, timeout=0, decode=lambda it: it, notify=lambda: None, on_close=ignore)
+        self._watch = self._module("_client.watches").Watch(
+            "", conflate=True, timeout=0, decode=lambda it: it, notify=lambda: None, on_close=ignore
+        )
         self.engine.watches.add(self._watch)
         self.wake()
 
@@ -96,6 +96,7 @@ class Worker:
         name: str,
         *,
         wait: bool = True,
+        shared: bool = False,
         ttl: float = 0.0,
         delay: float = 0.0,
         told: Callable[[LockRequest], None] = ignore,
@@ -105,9 +106,11 @@ class Worker:
                 self.invariants.granted(self, request)
             told(request)
 
-        request = LockRequest(name, wait=wait, delay=int(delay * NANOSECONDS), notify=notify, lost=self._lost)
+        request = self._module("_client.lock_request").LockRequest(
+            name, shared=shared, wait=wait, delay=int(delay * NANOSECONDS), notify=notify, lost=self._lost
+        )
         if ttl:
-            request.own_lease = HoldLease(ttl, self.clock(), self.engine.options)
+            request.own_lease = self._module("_client.lease").HoldLease(ttl, self.clock(), self.engine.options)
         self.post(partial(self.engine.requests.acquire, request))
         return request
 
@@ -136,7 +139,8 @@ class Worker:
 
         self._writes += 1
         value = f"{self.name} {self._writes}".encode().ljust(size)
-        self.post(partial(self.engine.submit, commands.put, (key, value, False, int(ttl * NANOSECONDS)), done))
+        put = self._module("_consensus.machine.commands").put
+        self.post(partial(self.engine.submit, put, (key, value, False, int(ttl * NANOSECONDS)), done))
         return answers
 
     def read(self) -> list[Any]:
@@ -148,7 +152,7 @@ class Worker:
             if error is None:
                 self.invariants.check_read(self, acknowledged)
 
-        self._reads.append(Read(done))
+        self._reads.append(self._module("_client.reads").Read(done))
         self.wake()
         return answers
 
@@ -162,6 +166,10 @@ class Worker:
 
     def freeze(self, seconds: float) -> None:
         self.frozen_until = max(self.frozen_until, self.timeline.now + seconds)
+
+    def thaw(self) -> None:
+        self.frozen_until = 0.0
+        self.wake()
 
     # -- the loop
 
@@ -190,18 +198,34 @@ class Worker:
         for call in calls:
             call()
         if is_stopping and not (engine.close_session() and engine.may_decide() and self.timeline.now < self.stop_by):
-            engine.end(ClosedError("stopped"))
+            engine.end(self._module("errors").ClosedError("stopped"))
             self.kill()
             return
         seconds = (engine.iterate(now, reads=reads) - now) / self._rate
         if engine.failure is not None:
-            require(self.may_fail, "stopped process", f"{self.name}: {engine.failure}")
+            is_outdated = self.may_be_outdated and "protocol version" in str(engine.failure)
+            require(self.may_fail or is_outdated, "stopped process", f"{self.name}: {engine.failure}")
             self.kill()
             return
         self._spins = self._spins + 1 if seconds <= 0 else 0
         require(self._spins < 4, "busy loop", f"{self.name} returns deadlines in the past")
         self._check()
         self.wake(max(0.0, min(seconds, 0.05 if is_stopping else math.inf)) + 1e-7)
+
+    def _check_apply(self, apply: Callable[[Row], None], row: Row) -> None:
+        machine = self.engine.machine
+        revision = machine.store.revision
+        apply(row)
+        if machine.store.revision != revision:
+            for change in machine.changes_since(revision) or ():
+                self.invariants.changed(row.id, change)
+        if not row.id.position % _COMPARE_EVERY:
+            self.invariants.check_state(self, self.engine.state)
+
+    def _check_install(self, install: Callable[[LogState], None], state: LogState) -> None:
+        require(state.machine.applied_index >= self.engine.machine.applied_index, "older state", self.name)
+        install(state)
+        self.invariants.check_state(self, self.engine.state)
 
     def _check(self) -> None:
         self.invariants.check_holders()

@@ -1,0 +1,50 @@
+"""Runs a scenario, a seed or a mutant as a test."""
+
+from __future__ import annotations
+
+from itertools import filterfalse
+
+import pytest
+
+from postgres.backend_mutants import MUTANTS
+from postgres.invariants import Violation
+from postgres.random_faults import RandomRun, is_mixed
+from postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
+from postgres.virtual_group import Group
+from simulation.rewrite import rewritten
+
+#: The seeds with and without workers of 0.4.0.
+MIXED_SEEDS = list(filter(is_mixed, range(90)))
+SEEDS = list(filterfalse(is_mixed, range(90)))
+_ALL_SCENARIOS = SCENARIOS | MIXED_SCENARIOS
+
+
+def run_scenario(name: str, listens: bool) -> None:
+    for seed in range(3):  # the seed chooses the drift of the clocks
+        with Group(seed, listens=listens) as group:
+            _ALL_SCENARIOS[name](group)
+
+
+def run_seed(seed: int) -> None:
+    try:
+        RandomRun(seed).run()
+    except Violation as violation:
+        pytest.fail(f"{violation}\npython tests postgres-simulation --seed {seed} --count 1 --trace")
+
+
+def catch_mutant(name: str) -> None:
+    mutant = MUTANTS[name]
+    violations = []
+    with rewritten([mutant.edit]):
+        for seed in SEEDS:
+            try:
+                if mutant.scenario:
+                    with Group(seed, listens=seed % 2 == 0) as group:
+                        _ALL_SCENARIOS[mutant.scenario](group)
+                else:
+                    RandomRun(seed).run()
+            except Violation as violation:
+                if str(violation).startswith(mutant.violation):
+                    return
+                violations.append(violation)
+    pytest.fail(f"No run violated the rule {mutant.violation!r}. Other violations: {violations}")

@@ -134,4 +134,4 @@ class Follower:
         old, new = self.state.machine, rebuilt.machine
         is_same_history = not self.has_diverged and self.state.group_number in (0, rebuilt.group_number)
         is_later_epoch = new.token_base > old.token_base or (is_same_history and new.token_base == old.token_base)
-        return is_later_epoch and new.applied_index >= old.applied_index
+        return is_later_epoch and new.applied_index >= old.applied_index and new.store.revision >= old.store.revision

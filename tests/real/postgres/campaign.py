@@ -1,7 +1,8 @@
 """Run workers on real PostgreSQL servers under faults, and check their histories.
 
 Each scenario has its own server, and four busy workers with the default timings. Two of them use PgBouncer. In the
-"newcomer" scenarios, a new process is the first to write after the fault. "full-disk" needs root.
+"newcomer" scenarios, a new process is the first to write after the fault. In the "mixed" scenarios, two workers run
+release 0.4.0. The workers' wall clocks differ by 8 s. "full-disk" needs root.
 """
 
 from __future__ import annotations
@@ -21,16 +22,24 @@ from transactions.databases import Postgres
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
 #: A scenario with fewer holds or acknowledged writes has shown nothing.
 _HOLDS_MIN, _WRITES_MIN = 15, 40
+#: Seconds by which each worker's wall clock is ahead or behind.
+_SKEW = 4.0
 
 
 def run(name, template, directory):
     scenario, make_server = SCENARIOS[name]
-    with make_server(template=template) as server, Deployment(server, directory, **LARGE_VALUES) as deployment:
-        for pooled in (False, False, True, True):
-            add_worker(deployment, pooled)
+    with (
+        make_server(template=template) as server,
+        Deployment(server, directory, skew=_SKEW, **LARGE_VALUES) as deployment,
+    ):
+        is_mixed = name.startswith("mixed")
+        for pooled, is_older in ((False, is_mixed), (False, False), (True, False), (True, is_mixed)):
+            add_worker(deployment, pooled, is_older)
         recover(deployment)
         scenario(deployment)
         recover(deployment)
+        releases = {newest for _, newest in call_all(deployment.alive, "protocols")}
+        assert len(releases) == 1 + is_mixed, f"the workers support the protocol versions {releases}"
         call_all(deployment.alive, "stop_load")
         final, *others = call_all(deployment.alive, "entries")
     assert all(other == final for other in others), "the workers' config maps differ"

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import subprocess
+import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 from campaigns.parent import ScriptProcess
 from coord._platform.clock import clock
+from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 from transactions.databases import dsn, program
 from transactions.pgbouncer import PgBouncer
@@ -23,7 +26,7 @@ LARGE_VALUES = {
     "max_batch_bytes": 3 << 20,
     "max_append_bytes": 3 << 20,
 }
-#: Seconds to wait for a lock. The longest delay after a restart is 190 s.
+#: Seconds to wait for a lock. The longest delay after a restart is 190 s, beside workers of 0.4.0.
 GRANT_WAIT = 240.0
 
 
@@ -45,11 +48,16 @@ class Link(Proxy):
 class WorkerProcess(ScriptProcess):
     """Runs `postgres.worker.Worker`. All of its connections go through `link`."""
 
-    def __init__(self, name, directory, port, is_pooled, **settings):
+    def __init__(self, name, directory, port, is_pooled, is_older, skew, **settings):
+        self.is_older = is_older
+        self.skew = skew
         self.link, self.is_pooled = Link(port), is_pooled
         url = f"postgresql://app@127.0.0.1:{self.link.port}/one?sslmode=disable&gssencmode=disable"
         script = Path(__file__).with_name("worker.py")
         super().__init__(script, name, directory, url=url, directory=str(directory), **settings)
+        if is_older:
+            paths = [str(unpack(RELEASE_0_4, directory)), *filter(None, sys.path)]
+            self.prefix = ["env", f"PYTHONPATH={os.pathsep.join(paths)}"]
 
     def acquire(self, name, **arguments):
         """Wait for the lock, and return its token."""
@@ -61,9 +69,13 @@ class WorkerProcess(ScriptProcess):
 
 
 class Deployment(ExitStack):
-    def __init__(self, server, directory, *, short_gate=False, **options):
-        """Use the running `server`. `options` are the workers' `coord.Options`."""
+    def __init__(self, server, directory, *, short_gate=False, skew=0.0, **options):
+        """Use the running `server`. `options` are the workers' `coord.Options`.
+
+        The workers' wall clocks are alternately `skew` seconds ahead and behind.
+        """
         super().__init__()
+        self._skew = skew
         self.server, self.directory, self._short_gate, self._options = server, directory, short_gate, options
         self.workers, self.faults = [], 0
         #: Intervals of `clock()` whose commits the database itself may have lost.
@@ -77,18 +89,19 @@ class Deployment(ExitStack):
     def alive(self):
         return [worker for worker in self.workers if worker.alive]
 
-    def spawn(self, *, pooled=False, connect=True, **options):
+    def spawn(self, *, pooled=False, connect=True, is_older=False, **options):
         if pooled and self.pooler is None:
             self._pooler_link = Link(self.server.port)
             self.callback(self._pooler_link.close)
             self.pooler = self.enter_context(PgBouncer(self._pooler_link.port))
         name, port = f"w{len(self.workers)}", (self.pooler if pooled else self.server).port
         settings = {"options": {**self._options, **options}, "short_gate": self._short_gate}
-        worker = WorkerProcess(name, self.directory, port, pooled, **settings)
+        skew = -self._skew if len(self.workers) % 2 else self._skew
+        worker = WorkerProcess(name, self.directory, port, pooled, is_older, skew, **settings)
         self.callback(worker.close)
         self.workers.append(worker)
         worker.start()
-        worker.call("set_clock", offset=self._offset)
+        worker.call("set_clock", offset=self._offset + skew)
         if connect:
             worker.call("connect")
         return worker
@@ -102,7 +115,7 @@ class Deployment(ExitStack):
         if workers:
             self._offset = offset
             for worker in self.alive:
-                worker.call("set_clock", offset=offset)
+                worker.call("set_clock", offset=offset + worker.skew)
 
     def freeze_with_unread_result(self, worker, writer):
         """Pause `worker` while the server is sending it more than the sockets can buffer. Return the server's query."""

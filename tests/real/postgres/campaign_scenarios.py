@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import signal
 import time
 from concurrent.futures import wait
 from contextlib import suppress
@@ -21,8 +22,8 @@ HOUR = 3600
 _LONG_TTL = 45.0
 
 
-def add_worker(deployment, pooled=False):
-    worker = deployment.spawn(pooled=pooled)
+def add_worker(deployment, pooled=False, is_older=False):
+    worker = deployment.spawn(pooled=pooled, is_older=is_older)
     worker.call("start_load")
     return worker
 
@@ -48,7 +49,7 @@ def kills(deployment):
         time.sleep(random.uniform(0, 2))
         victim.kill()
         deployment.faults += 1
-        add_worker(deployment, victim.is_pooled)
+        add_worker(deployment, victim.is_pooled, victim.is_older)
         _take_over(successor, "kept", token)
 
 
@@ -106,6 +107,51 @@ def crashes(deployment):
     holder.link.heal()
 
 
+def restarts(deployment):
+    """Restart the server cleanly and by crashes, once and then four times in a row. The holder must keep its locks."""
+    holder = deployment.spawn(session_ttl=_LONG_TTL)
+    other = deployment.alive[0]
+    locks = {"kept": None, "kept-ttl": 600}
+    tokens = {name: holder.acquire(name, ttl=ttl) for name, ttl in locks.items()}
+    stop_cleanly = partial(deployment.server.stop, signal.SIGINT)
+    for stops in ([stop_cleanly], [deployment.server.kill, stop_cleanly] * 2):
+        for stop in stops:
+            stop()
+            deployment.server.start()
+            deployment.faults += 1
+            holder.call("write")
+        recover(deployment)
+        for name in locks:
+            assert holder.call("is_held", name=name), f"a restart ended the hold of {name}"
+            assert other.call("acquire", name=name, timeout=0) is None, f"a restart freed {name}"
+    for name, token in tokens.items():
+        assert holder.call("release", name=name)
+        _take_over(other, name, token)
+
+
+def lost_upgrade(deployment):
+    """Stop the workers of 0.4.0, lose the row that raises the protocol version, and let 0.4.0 recover the group."""
+    standby = deployment.add_stale_standby()
+    for worker in deployment.alive:
+        if worker.is_older:
+            worker.call("stop_load")
+            worker.call("stop")
+            worker.kill()
+    running = deployment.alive
+    until(lambda: len(set(running[0].call("protocols"))) == 1, "the protocol version rises", interval=0.1)
+    deployment.server.stop()
+    deployment.server.start()
+    call_all(running, "write")
+    token = running[0].acquire("kept")
+    for worker in running:
+        worker.link.cut()
+    deployment.fail_over(standby)
+    deployment.faults += 2
+    _take_over(add_worker(deployment, is_older=True), "kept", token)
+    for worker in running:
+        worker.link.heal()
+
+
 def full_disk(deployment):
     holder, writer, *_ = deployment.alive
     token = holder.acquire("kept")
@@ -117,7 +163,7 @@ def full_disk(deployment):
     else:
         raise AssertionError("the full disk never stopped a write")
     deployment.server.free_disk()
-    with suppress(coord.OutcomeUnknown):  # a restart of the server ends all sessions
+    with suppress(coord.OutcomeUnknown):  # a restart of the server can end the session
         write.result(MAX_WAIT)
     holder.call("release", name="kept")
     _take_over(writer, "kept", token)
@@ -221,6 +267,7 @@ SCENARIOS = {
     "freezes": (freezes, Postgres),
     "cuts": (cuts, Postgres),
     "crashes": (crashes, partial(Postgres, synchronous_commit="off", wal_writer_delay="10s")),
+    "restarts": (restarts, Postgres),
     "full-disk": (full_disk, SmallDiskPostgres),
     "clock-steps": (clock_steps, SteppedPostgres),
     "restore": (restore, Postgres),
@@ -228,4 +275,6 @@ SCENARIOS = {
     "failover": (failover, Postgres),
     "failover-newcomer": (partial(failover, newcomer_first=True), Postgres),
     "two-primaries": (two_primaries, Postgres),
+    "mixed-lost-upgrade": (lost_upgrade, Postgres),
 }
+SCENARIOS |= {f"mixed-{name}": SCENARIOS[name] for name in ("kills", "crashes", "restore", "failover-newcomer")}

@@ -85,23 +85,28 @@ def test_a_running_worker_waits_for_a_restore_to_finish(deploy, damage, argument
     deployment = deploy()
     worker = deployment.spawn()
     kept = worker.call("write")
+    worker.acquire("lock")
     deployment.dump()
     deployment.ask(damage)
     until(lambda: "missing" in worker.call("problem"), "the worker finds the group missing", interval=0.1)
+    assert not worker.call("is_held", name="lock")
 
     deployment.restore(*arguments)  # fails if the worker has created a table or a row
     until(lambda: not worker.call("problem"), "the worker resumes", interval=0.1)
     assert {kept, worker.call("write")} == set(worker.call("entries"))
 
 
-def test_an_acknowledged_write_survives_a_crash_despite_asynchronous_commits(deploy):
+def test_a_write_and_a_lock_survive_a_crash_despite_asynchronous_commits(deploy):
     deployment = deploy(settings={"synchronous_commit": "off", "wal_writer_delay": "10s"})
-    worker = deployment.spawn()
+    worker = deployment.spawn(session_ttl=MAX_WAIT, keepalive=1)
     deployment.ask("CHECKPOINT")
+    worker.acquire("lock")
     keys = {worker.call("write") for _ in range(5)}
     deployment.server.stop()
     deployment.server.start()
     assert set(worker.call("entries")) == keys
+    assert worker.call("is_held", name="lock")
+    assert worker.call("release", name="lock")
 
 
 def test_rows_are_appended_at_read_committed_if_the_default_is_serializable(deploy):

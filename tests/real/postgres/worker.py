@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import math
 import random
 import threading
 import time
@@ -12,6 +11,7 @@ from contextlib import suppress
 import coord
 from campaigns.child import run_child
 from campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
+from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._member import epoch
 from coord._platform.clock import clock
@@ -26,7 +26,7 @@ _KEY_SECONDS = 4
 
 class Worker:
     def __init__(self, name, options, url, directory, short_gate):
-        """short_gate: a new epoch waits only for the old leases, and not for the end of the epoch's minute."""
+        """short_gate: a new epoch waits only for the old leases, and not for clock skew."""
         self._name, self._url, self._options = name, url, options
         self._history = history.History(process=name, path=f"{directory}/{name}.history")
         self._locks = Recorder(f"{directory}/{name}.locks", name)
@@ -35,7 +35,7 @@ class Worker:
         real_time = time.time
         time.time = lambda: real_time() + self._offset
         if short_gate:
-            epoch.CLOCK_SKEW = -math.inf
+            epoch.CLOCK_SKEW = 0.0
 
     def connect(self):
         self._here = coord.connect(self._url, name=self._name, options=self._options, timeout=MAX_WAIT)
@@ -45,6 +45,10 @@ class Worker:
 
     def set_clock(self, offset):
         self._offset = offset
+
+    def protocols(self):
+        """Return the protocol version in use, and the newest that this release supports."""
+        return caller_of(self._here).running_loop().engine.protocol_version, NEWEST
 
     def problem(self):
         return caller_of(self._here).running_loop().engine.problem

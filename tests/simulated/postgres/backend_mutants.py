@@ -128,6 +128,11 @@ MUTANTS = {
         "stopped process",
         Edit(Follower, "_epoch_row", "state.machine.protocol", "known.machine.protocol"),
     ),
+    "an older revision is adopted": Mutant(
+        "older_worker_recovers_a_lost_upgrade",
+        "older state",
+        Edit(Follower, "_may_replace", "new.store.revision >= old.store.revision", "True"),
+    ),
     "a snapshot omits the recovery": Mutant(
         "", "different states", Edit(LogState, "restore", "Recovery(*recovery)", "Recovery()")
     ),
@@ -206,7 +211,7 @@ MUTANTS = {
         "", "different states", Edit(LogState, "restore", "self._weight, self._clock,", "self._weight, _,")
     ),
     "a failover keeps the epoch's tokens": Mutant(
-        "",
+        "failover_loses_an_epoch_from_a_fast_clock",
         "falling token",
         Edit(LogState, "_begin_recovery", "self.recovery = ", "machine.locks.token_base &= -1 << 39; self.recovery = "),
     ),

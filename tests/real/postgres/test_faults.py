@@ -98,7 +98,7 @@ def test_a_running_worker_waits_for_a_restore_to_finish(deploy, damage, argument
 
 def test_a_write_and_a_lock_survive_a_crash_despite_asynchronous_commits(deploy):
     deployment = deploy(settings={"synchronous_commit": "off", "wal_writer_delay": "10s"})
-    worker = deployment.spawn(session_ttl=MAX_WAIT, keepalive=1)
+    worker = deployment.spawn(session_ttl=MAX_WAIT)
     deployment.ask("CHECKPOINT")
     worker.acquire("lock")
     keys = {worker.call("write") for _ in range(5)}

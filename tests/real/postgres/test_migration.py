@@ -19,6 +19,7 @@ from coord._consensus.machine.move import Move
 from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_table import COMMITTED, Decision
+from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
 from coord.cli.snapshot import open_file, write_file
 from support.checkout import ROOT
@@ -90,11 +91,11 @@ def test_tokens_continue_above_the_old_groups(old, at, connect, monkeypatch):
 
 
 @pytest.mark.parametrize("minutes_ahead", [0, 1000])
-def test_the_epoch_rises_whatever_the_clock_shows(old, at, tmp_path, minutes_ahead):
+def test_tokens_rise_whatever_the_clock_shows(old, at, connect, tmp_path, minutes_ahead):
     epoch = epoch_at(time.time()) + minutes_ahead
-    file = changed(old[0], tmp_path / "copy", lambda machine: setattr(machine.locks, "epoch", epoch))
+    file = changed(old[0], tmp_path / "copy", lambda machine: setattr(machine.locks, "token_base", epoch << 39))
     output("snapshot", "restore", file, *at)
-    assert parsed("status", *at)["epoch"] > epoch
+    assert caller_of(connect()).running_loop().engine.machine.token_base > epoch << 39
 
 
 def test_the_group_name_comes_from_the_variable_or_the_backup(old, url, group):

@@ -133,6 +133,16 @@ MUTANTS = {
         "older state",
         Edit(Follower, "_may_replace", "new.store.revision >= old.store.revision", "True"),
     ),
+    "writes renew a session that was given up": Mutant(
+        "schema_is_missing_briefly",
+        "stuck",
+        Edit(Composer, "_renewed_session", 'own.lease.ended == "expired"', "False"),
+    ),
+    "a hung process tries to resume": Mutant(
+        "restart_finds_a_hung_holder",
+        "busy loop",
+        Edit(Applier, "resolve_doubt", "self._process.now < own.beat_by", "True"),
+    ),
     "a snapshot omits the recovery": Mutant(
         "", "different states", Edit(LogState, "restore", "Recovery(*recovery)", "Recovery()")
     ),

@@ -233,7 +233,19 @@ def schema_is_missing_briefly(group: Group) -> None:
     group.database.has_schema = False
     group.run(3)
     group.database.has_schema = True
+    for second in range(2 * _WAIT):
+        group.timeline.after(second, holder.put, "key")
     group.hold(holder, within=2 * _WAIT)
+
+
+@scenario
+def restart_finds_a_hung_holder(group: Group) -> None:
+    holder = group.start()
+    group.hold(holder)
+    holder.engine.own.beat_by = holder.clock()
+    _restart(group)
+    group.run(5)
+    require(len(group.database.tables.lineage) < 20, "busy loop", "the hung process keeps appending")
 
 
 @scenario

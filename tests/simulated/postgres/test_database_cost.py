@@ -119,7 +119,7 @@ def a_grant_renews_an_idle_session(group):
     group.until(lambda: lease_left(waiter) > 8.5, 0.05, "a renewal")
 
 
-@scenario(any_write_renews=Edit(Composer, "_renewed_session", "0 if is_hung", "0 if False"))
+@scenario(any_write_renews=Edit(Composer, "_renewed_session", "0 if must_end", "0 if False"))
 def a_hung_holder_keeps_writing(group):
     hung, other = [group.start() for _ in range(2)]
     group.hold(hung)

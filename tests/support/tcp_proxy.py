@@ -40,6 +40,9 @@ class TcpProxy:
         """
         return piece
 
+    def _configure(self, far):
+        """Set the options of the socket to the target, before it connects."""
+
     def _end(self, source, sink):
         """Handle the end of the data from `source`."""
         with suppress(OSError):
@@ -64,7 +67,9 @@ class TcpProxy:
         with near, suppress(OSError):
             if (target := self.target) is None:
                 return
-            with socket.create_connection(("127.0.0.1", target)) as far:
+            with socket.socket() as far:
+                self._configure(far)
+                far.connect(("127.0.0.1", target))
                 request = bytearray()
                 back = self._spawn(self._pass, far, near, False, request)
                 self._pass(near, far, True, request)

@@ -39,10 +39,10 @@ class Link(Proxy):
     def pass_requests(self):
         self._open["request"].set()
 
-    def _pass(self, source, sink, upward, request):
-        if not upward:  # or the kernel would grow the buffer until it holds any result
-            source.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
-        super()._pass(source, sink, upward, request)
+    def _configure(self, far):
+        # Otherwise, the buffers would grow until they hold any result. The sender's depends on the segment size.
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
 
 
 class WorkerProcess(ScriptProcess):
@@ -123,7 +123,7 @@ class Deployment(ExitStack):
         worker.ask("put", key="frozen")
         assert worker.link.holds.wait(MAX_WAIT)
         worker.pause()
-        # A result ends with the row that takes it past 1 MiB. These rows make 6 MB of text, and Linux buffers 4 MiB.
+        # A result ends with the row that takes it past 1 MiB. These rows make 4 MB of text.
         writer.call("put", key="large", size=LARGE)
         writer.call("put_all", keys=["large", "larger"], size=LARGE)
         worker.link.hold("answer")

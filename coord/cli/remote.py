@@ -107,6 +107,10 @@ class InProcessConnection(ControlClient):
             super().__init__(server.address)
             self._end = stack.pop_all()
 
+    def answer_delay(self) -> float:
+        loop = caller_of(self.client).running_loop()
+        return max(0.0, loop.engine.requests.doubtful_until - loop.clock())
+
     def moved_to(self, timeout: float) -> str | None:
         engine = caller_of(self.client).running_loop().engine
         return engine.connection.moved_to if isinstance(engine, Remote) else None

@@ -257,6 +257,8 @@ class Supervisor:
                 raise Lost(hold.lost or hold.ending or "the node released the lock")
             if hold.token and now < hold.jeopardy_at:
                 return True
+            if now >= give_up_at and (delay := self._client.answer_delay()):
+                give_up_at = now + delay + self._reply_timeout
             if now >= give_up_at:
                 hold.problem = Unreachable("the node is not responding; it may be overloaded", TIMEOUT)
                 continue

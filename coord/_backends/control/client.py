@@ -108,6 +108,10 @@ class ControlClient:
         assert kind == DONE
         return value
 
+    def answer_delay(self) -> float:
+        """Return the seconds for which the answer to a non-blocking lock request is known to be held back."""
+        return 0.0
+
     def moved_to(self, timeout: float) -> str | None:
         """Return the group's new address if `coord move` has closed the group, or None."""
         to: str | None = self.call("settings", timeout).get("moved_to")

@@ -228,3 +228,12 @@ def test_schema_does_not_need_the_driver():
     assert "CREATE TABLE coord.log" in without_driver("schema").stdout
     done = without_driver("status", "--endpoints", f"postgresql://127.0.0.1:{free_port()}/one")
     assert (done.returncode, "coord[postgres]" in done.stderr) == (2, True)
+
+
+@pytest.mark.slow
+def test_a_single_attempt_waits_for_a_recovery(at, group, connect, postgres):
+    connect().stop(MAX_WAIT)
+    # A row that another transaction has rewritten looks like a restored one.
+    postgres.ask(f"UPDATE coord.log SET wall = wall WHERE group_name = '{group}'", "one")
+    done = run_forked("lock", "run", "report", "--timeout", "0", *at, "--", "echo", "ran")
+    assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr

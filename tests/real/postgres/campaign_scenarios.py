@@ -147,9 +147,11 @@ def lost_upgrade(deployment):
         worker.link.cut()
     deployment.fail_over(standby)
     deployment.faults += 2
-    _take_over(add_worker(deployment, is_older=True), "kept", token)
+    # A lost restart lets revisions repeat until a worker that has seen it returns, so the newcomer does not write yet.
+    _take_over(deployment.spawn(is_older=True), "kept", token)
     for worker in running:
         worker.link.heal()
+    call_all(running, "entries")
 
 
 def full_disk(deployment):

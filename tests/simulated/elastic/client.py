@@ -12,7 +12,7 @@ from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.wire.frame import Identity
 from coord.options import Options
 from coord.testing.random_streams import stream
-from coord.transports.base import UP, PeerEvent
+from coord.transports.base import DOWN, UP, PeerEvent
 from elastic.workload import LOCK
 
 if TYPE_CHECKING:
@@ -55,6 +55,12 @@ class Client:
 
     def receive(self, source: str, frame: bytes) -> None:
         self._iterate((self._sim.pods[source].address.encode(), frame))
+
+    def disconnected(self, address: str) -> None:
+        """Report that the process at `address` has closed its sockets."""
+        if address in self._peers:
+            self._events.append(PeerEvent(DOWN, address))
+            self._iterate()
 
     def _iterate(self, *frames: tuple[bytes, bytes]) -> None:
         now, events, self._events = self._sim.now, self._events, []

@@ -329,6 +329,8 @@ class ElasticSimulation(Simulation):
     def stopped(self, process: SimProcess) -> None:
         pod, failure = self.pods[process.name], process.failure
         super().stopped(process)
+        for client in self.clients.values():
+            self.timeline.after(_POLL_SECONDS, client.disconnected, pod.address)
         if pod.terminating and (isinstance(failure, ClosedError) or process.replica.core.removed):
             self.timeline.after(_POLL_SECONDS, self._delete, pod)
         elif process.replica.core.removed:

@@ -57,7 +57,7 @@ def initial_epoch(volatile: bool = False) -> int:
 
 
 def gate_command(
-    machine: Machine, now: float, session_ttl: float, *, protocol: int = 5, recovered: bool = False, used: int = 0
+    machine: Machine, now: float, session_ttl: float, *, protocol: int, recovered: bool = False, used: int = 0
 ) -> bytes:
     """Return the command that raises the tokens of a new or recovered group, and delays its next lock grant.
 

@@ -86,8 +86,8 @@ def statements(group: str, request: Read | Fetch, seconds: float) -> str:
         # Commit before reading. A large result for a frozen client would block the server while it holds the lock.
         text += f"{_BEGIN}{_timeout('statement', _WRITE_WEIGHT * share)}{write};COMMIT;"
     text += _timeout("statement", share)
-    position, wall = request.after
-    return f"{text}SELECT {_PACKED_PAGE} FROM coord.read({group}, {position:d}, {wall:d})"
+    after = request.after
+    return f"{text}SELECT {_PACKED_PAGE} FROM coord.read({group}, {after.position:d}, {after.wall:d})"
 
 
 def barrier(group: str, seconds: float) -> str:

@@ -249,10 +249,12 @@ def test_updates_to_a_stalled_client_are_bounded_and_end_in_a_reset(
     for number in range(60):
         node.config.put(f"k{number % 5}", bytes(PAGE_BYTES // 3))
     client.poll_for(0.5)
-    size = sum(len(row[1] or b"") for message in client.all(WatchUpdate)[told:] for row in message.rows)
+    # The member resends the same changes on a timer, so a slow run receives more copies of them.
+    values = {row[2]: row[1] for message in client.all(WatchUpdate)[told:] for row in message.rows}
+    size = sum(map(len, values.values()))
     service = node._caller.running_loop().engine.service
     again = 4 * PAGE_BYTES + PAGE_BYTES
-    assert size <= 3 * again, f"{size} bytes were sent to a client that has seen nothing"
+    assert 0 < size <= again, f"{size} bytes were sent to a client that has seen nothing"
     (served,) = service.clients.values()
     assert served.unacked_bytes <= again
     watcher.quiet = False

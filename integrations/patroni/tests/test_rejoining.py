@@ -71,7 +71,10 @@ def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fail
     until(lambda: incarnation(a, "c"))
     before, rejoin = incarnation(a, "c"), joining.rejoin
 
+    was_running = []
+
     def fail_once(settings):
+        was_running.append(dismissed._caller.loop.running)
         monkeypatch.setattr(joining, "rejoin", rejoin)
         rejoin(settings).stop()
         raise coord.Unavailable("the member was added, but did not answer in time")
@@ -80,7 +83,9 @@ def test_a_member_dismissed_while_it_runs_rejoins_even_if_the_first_attempt_fail
     c.set_retry_timeout(0)
     dismissed = c.handle
     a.handle.cluster.remove("c", timeout=60)
-    until(lambda: c.handle is not dismissed and incarnation(a, "c") not in (0, before))
+    until(lambda: c.handle is not dismissed and joining.runs_member(c.handle))
+    until(lambda: incarnation(a, "c") not in (0, before))
+    assert was_running == [False], "the old handle could restart its member in the new directory"
 
     def watch_wakes_patroni():
         c.event.clear()

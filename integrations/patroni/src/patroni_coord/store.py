@@ -31,6 +31,8 @@ _SHORTEST = 0.25
 _CHECK_EVERY = 2.0
 #: Seconds between two attempts to start a missing member.
 _REJOIN_EVERY = 10.0
+#: Timeout for connecting as a client after a dismissal.
+_CONNECT_SECONDS = 10.0
 
 
 class StoreError(DCSError):
@@ -108,16 +110,24 @@ class Store(dcs.AbstractDCS):
         while not self._closed.wait(_REJOIN_EVERY):
             try:
                 if missing := missing or joining.lacks_member(chosen, self.handle):
-                    self._replace_handle(joining.rejoin(chosen))
+                    self._rejoin(chosen)
                     missing, logged = False, ""
             except (coord.CoordError, OSError) as error:
                 if missing and str(error) != logged:
                     logged = str(error)
                     _log.warning("The member cannot rejoin yet: %s. Retrying every %g s.", error, _REJOIN_EVERY)
 
+    def _rejoin(self, chosen: settings.Settings) -> None:
+        # The handle keeps restarting its dismissed member, which would write the old log into the new directory.
+        if joining.runs_member(self.handle):
+            self._replace_handle(joining.connect(chosen, _CONNECT_SECONDS))
+        if not self._closed.is_set():
+            handle = joining.rejoin(chosen)
+            _log.warning("This Patroni runs its member again.")
+            self._replace_handle(handle)
+
     def _replace_handle(self, handle: coord.Client) -> None:
         previous, self.handle = self.handle, handle
-        _log.warning("This Patroni runs its member again.")
         # Calls in flight must finish: an error from one of them would demote a primary.
         if self._closed.wait(self._retry_timeout):
             handle.stop()  # `close` may have stopped only its predecessor

@@ -21,8 +21,12 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.owner_names import shown
 from coord._member.snapshots import Background
+from coord._platform.logs import Log
 from coord.errors import OutcomeUnknown
+
+_log = Log("coord.session")
 
 #: Seconds that a caller allows for repeating an attempt after a doubtful denial.
 STALL_SECONDS = 3.0
@@ -72,7 +76,7 @@ class Applier:
         self._pending = pending
         self.follower.receive(response)
         if self.follower.has_diverged:
-            self.give_up_session()
+            self.give_up_session("PostgreSQL has lost rows that this process had seen")
         self._publish(notify=False)
         if not self.follower.is_synced:
             self.upload = None
@@ -90,10 +94,17 @@ class Applier:
         self.follower.disconnected()
         self.upload = None
 
-    def give_up_session(self) -> None:
+    def give_up_session(self, cause: str) -> None:
         """End the lease and its holds permanently, because the log may no longer protect them."""
         own = self._process.own
         if not own.leaving and (own.is_open or self.state.machine.has_session(own.lease.session)):
+            if own.lease.is_valid(self._process.now):  # the holds report only an expiry, which would mislead
+                _log.warning(
+                    "%s: gave up its session, with any locks and ephemeral keys, because %s. It opens a new session "
+                    "when the group is available.",
+                    shown(self._process.identity.name),
+                    cause,
+                )
             own.lease.ended = "expired"
 
     @property
@@ -109,7 +120,7 @@ class Applier:
         # No row, lost or not, can have expired a session whose lease is still valid.
         if lease.is_valid(self._process.now) and self._process.now < own.beat_by:
             return []
-        self.give_up_session()
+        self.give_up_session("it missed a renewal or a session.beat() while PostgreSQL recovered")
         return [commands.expire_session(lease.session, TERM)]
 
     def _on_recovery(self) -> None:
@@ -117,7 +128,7 @@ class Applier:
         self.silence.restart(self.state, process.now)
         process.own.renew_now()
         if process.requests.has_late_grant():  # lost rows may have passed that lock on
-            self.give_up_session()
+            self.give_up_session("a lock's ttl may have ended while PostgreSQL recovered")
 
     def _apply(self, row: Row) -> None:
         process = self._process
@@ -155,7 +166,7 @@ class Applier:
         state.machine = machine
         self.follower.state = state
         if self.is_in_doubt:  # nothing shows that this state includes the rows that this process had seen
-            self.give_up_session()
+            self.give_up_session("PostgreSQL may have lost rows that this process had seen")
         self.clock = RowClock(machine.time, process.now)
         self._owes_snapshot = state.has_missed_snapshot
         process.identity = process.identity._replace(group_number=state.group_number)

@@ -235,7 +235,7 @@ class PostgresEngine(EngineBase):
             self._applier.disconnected()
             self._composer.disconnected()
             if self.link.is_schema_missing:  # a new process may create an empty group at any time
-                self._applier.give_up_session()
+                self._applier.give_up_session("the schema coord is missing or incomplete")
 
     def _warn(self) -> None:
         if self.failure is None:

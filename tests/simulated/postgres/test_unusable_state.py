@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest import mock
 
 import msgpack
 import pytest
@@ -107,3 +108,13 @@ def test_a_process_with_other_limits_sets_them_for_all(group):
         assert group.answer(worker.put("key", size=2000))[0] == replies.QUOTA
     group.start(max_value_bytes=4096)
     assert group.answer(second.put("key", size=2000))[0] == replies.OK
+
+
+def test_a_holder_logs_once_that_a_dropped_schema_ended_its_session(group):
+    holder = group.start()
+    group.hold(holder)
+    group.database.drop_schema()
+    with mock.patch("coord._backends.postgres.applier._log") as log:
+        group.run(5)
+    [warning] = [call for call in log.warning.call_args_list if holder.name in call.args]
+    assert "the schema coord is missing" in warning.args[-1]

@@ -119,9 +119,19 @@ MUTANTS = {
         Edit(Follower, "_epoch_row", "start_command(now)", "start_command(now // 60 * 60)"),
     ),
     "the protocol version rises during the wait": Mutant(
-        "restart_beside_an_older_worker",
+        "newer_worker_recovers_a_lost_upgrade",
         "stopped process",
         Edit(LogState, "common_protocol", " or self.machine.locks.gate.opens_at", ""),
+    ),
+    "an expiry raises the protocol version": Mutant(
+        "older_worker_returns_late_from_an_outage",
+        "stopped process",
+        Edit(LogState, "_expire", "self._await_return([session])", "pass"),
+    ),
+    "the end of the wait raises the protocol version": Mutant(
+        "older_worker_returns_late_from_an_outage",
+        "stopped process",
+        Edit(LogState, "_begin_epoch", "self._await_return(machine.sessions)", "pass"),
     ),
     "an epoch repeats a lost upgrade": Mutant(
         "newer_worker_recovers_a_lost_upgrade",

@@ -275,6 +275,20 @@ def restart_beside_an_older_worker(group: Group) -> None:
     require(new.is_valid(held), "lost lock", "after the upgrade")
 
 
+def older_worker_returns_late_from_an_outage(group: Group) -> None:
+    """Its session ends first by silence, and then by a restart. Finally, it does not return."""
+    old = group.start(is_older=True)
+    new = group.start()
+    new.link.blocked_until = group.timeline.now + 20
+    old.link.blocked_until = group.timeline.now + 40
+    group.hold(old, within=45)
+    old.link.blocked_until = group.timeline.now + 90
+    _restart(group)
+    group.hold(old, "free", within=95)
+    old.kill()
+    group.until(lambda: new.engine.protocol_version == NEWEST, 330, "the upgrade")
+
+
 def _lose_the_upgrade(group: Group) -> Worker:
     """Lose the row that raised the protocol version, an epoch and a grant. Return the frozen holder."""
     group.start(is_older=True).stop()
@@ -307,6 +321,7 @@ MIXED_SCENARIOS = {
     function.__name__: function
     for function in (
         restart_beside_an_older_worker,
+        older_worker_returns_late_from_an_outage,
         older_worker_recovers_a_lost_upgrade,
         newer_worker_recovers_a_lost_upgrade,
     )

@@ -6,8 +6,10 @@ Times are measured and never asserted. Unless a scenario needs an empty fleet, i
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 
+from coord._member.epoch import CLOCK_SKEW
 from coord._platform.clock import clock
 from elastic import pod_history, pod_main
 from elastic.fleet import DEADLINE, Pod
@@ -119,7 +121,7 @@ def start_beside_unreachable_group(fleet: LoopbackFleet, seconds: float) -> Resu
     return {**fleet.check(), "waited (s)": seconds, "all serve after healing (s)": round(joined - resumed, 2)}
 
 
-def recreate(fleet: LoopbackFleet, times: int) -> Results:
+def recreate(fleet: LoopbackFleet, times: int, first_round: int = 0) -> Results:
     """Kill all pods right after a grant, and start new ones.
 
     A killed process no longer calls `held()`. So in every second round the holder's pod keeps running without its
@@ -127,7 +129,7 @@ def recreate(fleet: LoopbackFleet, times: int) -> Results:
     """
     waits = []
     fleet.settings["hold_seconds"] = 3600.0
-    for number in range(times):
+    for number in range(first_round, first_round + times):
         holder = max(fleet.history().holds, key=lambda hold: hold.first).holder
         survivors = [pod for pod in fleet.running if number % 2 and holder.startswith(f"{pod.name}.")]
         fleet.kill(*(pod for pod in fleet.running if pod not in survivors))
@@ -146,6 +148,32 @@ def recreate(fleet: LoopbackFleet, times: int) -> Results:
         "shortest wait for a lock (s)": round(min(waits), 2),
         "longest wait for a lock (s)": round(max(waits), 2),
     }
+
+
+def mix_releases(fleet: LoopbackFleet, older: Path, times: int) -> Iterator[Results]:
+    """Start the release in `older` in an empty fleet, and roll out this one. Then recreate the group with each in turn.
+
+    At every step, the new pods' clocks are behind those of the previous pods by almost the permitted skew.
+    """
+
+    def switch_to(release: Path | None) -> None:
+        fleet.release = release
+        fleet.settings["clock_offset"] -= CLOCK_SKEW - 1
+
+    def checked(results: Results) -> Results:
+        is_older = fleet.release is not None
+        for pod in fleet.running:
+            assert (f"running {older}" in fleet.log(pod)) == is_older, f"{pod.name} runs the wrong release"
+        return {"older release": is_older, **results}
+
+    switch_to(older)
+    yield checked(bootstrap(fleet))
+    switch_to(None)
+    yield checked(roll_out(fleet, 1))
+    for number in range(times):
+        switch_to(older if number % 2 else None)
+        # In four rounds, each release starts once with a surviving holder and once without.
+        yield checked(recreate(fleet, 1, first_round=number // 2))
 
 
 def rest(fleet: LoopbackFleet, seconds: float) -> Results:

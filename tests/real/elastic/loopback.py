@@ -22,6 +22,7 @@ from coord._platform.clock import clock
 from elastic import pod_history, pod_main, pod_system
 from elastic.fleet import GROUP, Fleet, Pod
 from elastic.pod_history import History, Hold, Write
+from support.checkout import search_path
 from support.ports import free_port
 
 #: Where the member runs: in the master (as with `gunicorn --preload`), in a worker, or in a worker's helper process.
@@ -49,7 +50,9 @@ class LoopbackFleet(Fleet):
         self._modes = modes
         self._arguments = {"voters": 3, "seeds": f"dns+tcp://{pod_system.SERVICE}:{self.port}", **arguments}
         #: Changes apply to pods that start later.
-        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds}
+        self.settings = {"workers": workers, "pace": pace, "hold_seconds": hold_seconds, "clock_offset": 0.0}
+        #: The directory of an earlier release for pods that start later, or None for the coord under test.
+        self.release: Path | None = None
         self.options = dict(options or {})
         self._records: dict[str, tuple[float, float]] = {}
         self._history = History()
@@ -79,6 +82,8 @@ class LoopbackFleet(Fleet):
         self._records[ip] = clock() + listed_after, math.inf
         self._publish()
         variables = {"COORD_SECRET": self.secret, pod_system.SETTINGS: json.dumps(settings)}
+        if self.release is not None:
+            variables["PYTHONPATH"] = search_path(self.release)
         process = self.spawn(name, self.command(name), variables, cwd=self.directory, stdin=subprocess.DEVNULL)
         self.pods.append(Pod(name, ip, process, process.pid))
         return self.pods[-1]

@@ -151,6 +151,7 @@ def main() -> int:
     # The helper process ignores PYTHONPATH and sitecustomize.
     spawn._PROGRAM = f"import runpy; runpy.run_path({pod_system.__file__!r})['install']()\n{spawn._PROGRAM}"
     set_up_logging()
+    logging.info("running %s", coord.__file__)
     preloaded = open_coordinator(settings) if settings["open"].get("on_fork") == "attach" else None
     master, workers = os.getpid(), []
     for _ in range(settings["workers"]):

@@ -1,4 +1,4 @@
-"""Replaces DNS and the host name in a process of a loopback pod.
+"""Replaces DNS, the host name and the wall clock in a process of a loopback pod.
 
 It imports only the standard library, because coord's helper process runs it before it has a module search path.
 """
@@ -47,3 +47,7 @@ def install() -> None:
 
     socket.getaddrinfo = getaddrinfo
     socket.gethostname = lambda: settings["name"]
+    if offset := settings["clock_offset"]:
+        # libfaketime is no alternative, because `time.sleep` fails under it with EINVAL.
+        real_time = time.time
+        time.time = lambda: real_time() + offset

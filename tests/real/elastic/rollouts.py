@@ -14,6 +14,7 @@ from pathlib import Path
 from elastic import acceptance
 from elastic.acceptance import Results
 from elastic.loopback import MODES, LoopbackFleet
+from support.releases import RELEASE_0_4, unpack
 
 #: The full size of each scenario, and what the size counts.
 SCENARIOS = {
@@ -24,6 +25,7 @@ SCENARIOS = {
     "stale-dns": (10, "starts of 3 to 12 pods, with DNS answers up to 30 s stale"),
     "partition": (300, "seconds that three new pods must wait for a paused group"),
     "recreate": (20, "times all pods killed right after a grant"),
+    "releases": (8, "times recreated by this release and 0.4.0 in turn, after a roll-out from 0.4.0, with clock skew"),
     "no-majority": (150, 'seconds that the last of three pods must wait, with "wait"'),
     "majority": (3, 'times two of three pods killed, with "recover"'),
     "rest": (60, "seconds of nine idle pods"),
@@ -40,6 +42,10 @@ def run(name: str, size: int, directory: Path, modes: list[str], rng: random.Ran
     if name == "rest":
         with LoopbackFleet(directory, modes=modes, pace=0) as fleet:
             yield acceptance.rest(fleet, size)
+        return
+    if name == "releases":
+        with LoopbackFleet(directory, modes=modes) as fleet:
+            yield from acceptance.mix_releases(fleet, unpack(RELEASE_0_4, directory), size)
         return
     if name == "majority":
         with LoopbackFleet(directory, modes=modes, on_majority_lost="recover") as fleet:

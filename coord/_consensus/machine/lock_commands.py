@@ -30,7 +30,9 @@ def revoke(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, 
     _, _, _, _, name, holder, token, delivered = command
     if (lock := table.record(name)) is None:
         return replies.OK, index, 0
-    holds = {id: hold for id, hold in lock.holders.items() if (hold.session, hold.token) == (holder, token)}
+    holds = {
+        id: hold for id, hold in lock.holders.items() if hold.session == holder and token in (hold.token, hold.alias)
+    }
     for id, hold in holds.items():
         if delivered:
             table.ttls.deliver(id, now)

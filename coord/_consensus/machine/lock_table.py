@@ -57,6 +57,15 @@ class HoldRecord(NamedTuple):
     #: Index of the entry that granted it.
     granted: int
 
+    @property
+    def alias(self) -> int:
+        """The token of a job's lock as listed to clients of 0.4.0, which read `granted` from its low bits.
+
+        If it differs from `token`, it has no epoch, so it passes no fence. Only a revoke command accepts it.
+        """
+        has_offset = not self.shared and (self.token - self.granted) % (1 << EPOCH_SHIFT) != 0
+        return self.granted if has_offset else self.token
+
 
 class Waiting(NamedTuple):
     """A lock request that is waiting in the queue."""

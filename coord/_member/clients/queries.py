@@ -40,6 +40,7 @@ from coord._consensus.wire.client_messages import (
     QueryRequest,
     QueryResponse,
 )
+from coord._consensus.wire.job_summary import LOCK as JOB_LOCK
 from coord._consensus.wire.version import active
 from coord._member import queries
 from coord._member.clients.connections import AttachedClient, Connections
@@ -60,6 +61,8 @@ _CALL_TIMEOUT_FRACTION = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
 _READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
 _GROUP_CHANGES = ("change", "transfer")
+#: The protocol version of 0.4.0, the only release that needs `HoldRecord.alias` to recognize a running job.
+_ALIAS_VERSION = 5
 
 #: (status, value)
 Reply = tuple[str, Any]
@@ -295,6 +298,8 @@ class QueryService:
 
     def _lock(self, pending: _Pending, name: object) -> Reply:
         facts = queries.lock(self._replica, _text(name))
+        if pending.client.version == _ALIAS_VERSION and _text(name).startswith(JOB_LOCK):
+            facts = facts._replace(holders=[hold._replace(token=hold.alias) for hold in facts.holders])
         delays = [(slot, *delay) for slot, delay in facts.delays.items()]
         return OK, (
             *(facts.time, facts.ready, facts.permits),

@@ -1,5 +1,6 @@
 """A restored group, whose tokens no longer end in the log index, serves a client of 0.4.0."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -8,22 +9,28 @@ import tempfile
 import pytest
 
 import coord
-from cli.harness import environment, output, parsed
+from cli.harness import environment, output, parsed, run_process
 from coord._consensus.wire.version import NEWEST
 from support.ports import free_addresses
 from support.releases import RELEASE_0_4
 from support.waiting import MAX_WAIT, until
 
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
-#: Runs a job that publishes its token, and ends when the input does.
+#: Runs a job that publishes its token and reads a line, and then a job that ends when the input does.
 WORKER = """
-import sys, coord
+import contextlib, sys, coord
 with coord.connect([sys.argv[1]], options=coord.Options(session_ttl=300, default_timeout=60)) as here:
     @here.once("report", key="k")
     def report(hold):
         here.config["token"] = hold.token
-        sys.stdin.read()
+        sys.stdin.readline()
     report()
+    @here.once("stuck", key="k")
+    def stuck():
+        here.config["stuck"] = True
+        sys.stdin.read()
+    with contextlib.suppress(coord.LockLost):
+        stuck()
 """
 
 
@@ -39,6 +46,11 @@ def test_a_second_restore_has_higher_tokens_and_shows_the_running_job(release):
         copy = shutil.copy(f"{root}/backup", f"{path}.backup")
         output("snapshot", "restore", copy, "-d", path, "--name", "a", "--peers", f"a={address}")
         return member(path)
+
+    def older_command(*arguments):
+        done = run_process(*arguments, "--endpoints", address, PYTHONPATH=str(release))
+        assert done.returncode == 0, done.stderr
+        return done.stdout
 
     with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as root:
         with member(f"{root}/original") as node:
@@ -56,5 +68,17 @@ def test_a_second_restore_has_higher_tokens_and_shows_the_running_job(release):
             assert until(lambda: node.config.get("token")) > lost_token
             for target in (["-d", f"{root}/second"], ["--endpoints", address]):
                 assert [(row["key"], row["state"]) for row in parsed("once", "ls", *target)] == [("k", "running")]
+            rows = json.loads(older_command("once", "ls", "-o", "json"))
+            assert [(row["key"], row["state"]) for row in rows] == [("k", "running")]
+            worker.stdin.write(b"\n")
+            worker.stdin.flush()
+            until(lambda: node.config.get("stuck"))
+            older_command("job", "cancel", "stuck")
+            assert "cancelled by" in output("job", "show", "stuck", "--endpoints", address).lower()
+            locks = node._caller.loop.engine.machine.locks
+            assert node._caller.loop.call(
+                lambda: all(locks.is_revoked(hold.session, hold.request) for hold in locks.holders("once:stuck")),
+                MAX_WAIT,
+            )
             worker.stdin.close()
             assert worker.wait(MAX_WAIT) == 0

@@ -14,8 +14,8 @@ from fuzz import locks
 from simulation.rewrite import Edit, rewritten
 
 _MUTANTS = {
-    "a revocation ignores the token": Edit(lock_commands, "revoke", "(holder, token)", "(holder, hold.token)"),
-    "a revocation hits every reader": Edit(lock_commands, "revoke", "(holder, token)", "(hold.session, token)"),
+    "a revocation ignores the token": Edit(lock_commands, "revoke", "token in (hold.token, hold.alias)", "True"),
+    "a revocation hits every reader": Edit(lock_commands, "revoke", "hold.session == holder", "True"),
     "a revocation recalls nothing": Edit(lock_commands, "revoke", "table.recall(lock, now)", "pass"),
     "a revocation removes a TTL": Edit(HoldTtls, "revoke", "if id in self.records", "if False"),
     "a delivery extends a hold": Edit(HoldTtls, "deliver", "min(ttl.ends_at, ", "min(TIME_MAX, "),

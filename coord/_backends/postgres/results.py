@@ -20,7 +20,7 @@ class Results:
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._raw = connection.pgconn
-        #: The row of each SELECT in the last message.
+        #: The row of each SELECT in the last message, except those without columns.
         self.rows: list[Result] = []
         self.is_complete = True
         #: The row of a SELECT that has not completed yet.
@@ -46,7 +46,7 @@ class Results:
                 self.is_complete = True
             elif (status := result.status) == ExecStatus.SINGLE_TUPLE:
                 self._row = [result.get_value(0, n) for n in range(result.nfields)]
-            elif status == ExecStatus.TUPLES_OK:
+            elif status == ExecStatus.TUPLES_OK and result.nfields:
                 self._end_row()
             elif status == ExecStatus.FATAL_ERROR:
                 error = psycopg.errors.error_from_result(result)

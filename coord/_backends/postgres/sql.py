@@ -34,8 +34,6 @@ _BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED;"
 _ROW_HEADER = struct.Struct(">qqi")
 #: The server gets this fraction of the client's deadline, so that its error arrives in time.
 _SERVER_SHARE = 0.9
-#: The statements of a message share its deadline. A write gets this many times as long as another statement.
-_WRITE_WEIGHT = 4
 #: Makes a SELECT's transaction deliver the warning about an unreplicated commit. SET would lengthen the response.
 _WITH_WARNINGS = "FROM set_config('client_min_messages', 'warning', true)"
 #: Providers bill outgoing bytes. Each column of a result costs about 30 of them, and base64 is shorter than hex.
@@ -49,9 +47,20 @@ def literal(group: str) -> str:
     return f"'{quote(group, safe='', errors='surrogatepass')}'"
 
 
+def _milliseconds(seconds: float) -> int:
+    return int(min(max(1, seconds * _SERVER_SHARE * 1000), 2**31 - 1))
+
+
 def _timeout(kind: str, seconds: float) -> str:
-    milliseconds = int(min(max(1, seconds * _SERVER_SHARE * 1000), 2**31 - 1))
-    return f"SET LOCAL {kind}_timeout = '{milliseconds}ms';"
+    return f"SET LOCAL {kind}_timeout = '{_milliseconds(seconds)}ms';"
+
+
+def _remaining_timeout(seconds: float) -> str:
+    """Return a statement that limits the next one to the rest of `seconds`, counted from the message's arrival."""
+    # SET accepts no expression, and a column or a row would lengthen the response.
+    elapsed = "greatest(0, 1000 * date_part('epoch', clock_timestamp() - statement_timestamp()))"
+    left = f"greatest(1, {_milliseconds(seconds)} - {elapsed})::int::text"
+    return f"SELECT WHERE set_config('statement_timeout', {left}, true) IS NULL;"
 
 
 def within(seconds: float, transaction: str) -> str:
@@ -73,7 +82,7 @@ def statements(group: str, request: Read | Fetch, seconds: float) -> str:
         writes.append(append(group, request.after, request.body, request.begins_epoch))
     if request.save:
         writes.append(save(group, request.save))
-    share = seconds / (bool(request.notify) + _WRITE_WEIGHT * len(writes) + 1)
+    timeout = _timeout("statement", seconds)
     text = ""
     if request.listen:
         text += "BEGIN;UNLISTEN *;" + "".join(f"LISTEN coord_{channel:x};" for channel in request.listen) + "COMMIT;"
@@ -81,11 +90,13 @@ def statements(group: str, request: Read | Fetch, seconds: float) -> str:
         # NOTIFY takes a server-wide lock until its commit, which must not include the append's disk flush. It waits
         # for that lock during the commit, where statement_timeout does not apply.
         notify = "".join(f"NOTIFY coord_{channel:x};" for channel in request.notify)
-        text += f"BEGIN;{_timeout('lock', share)}{notify}COMMIT;"
+        text += f"BEGIN;{_timeout('lock', seconds)}{notify}COMMIT;"
+        timeout = _remaining_timeout(seconds)
     for write in writes:
         # Commit before reading. A large result for a frozen client would block the server while it holds the lock.
-        text += f"{_BEGIN}{_timeout('statement', _WRITE_WEIGHT * share)}{write};COMMIT;"
-    text += _timeout("statement", share)
+        text += f"{_BEGIN}{timeout}{write};COMMIT;"
+        timeout = _remaining_timeout(seconds)
+    text += timeout
     after = request.after
     return f"{text}SELECT {_PACKED_PAGE} FROM coord.read({group}, {after.position:d}, {after.wall:d})"
 

@@ -60,6 +60,14 @@ def test_every_request_has_a_statement_timeout(database, url, blocker, name):
         connection.execute(MESSAGES[name])
 
 
+def test_the_read_after_a_write_gets_the_rest_of_the_deadline(database, url):
+    before_read = sql.statements("'g'", REQUESTS["append"], 1000).rpartition("SELECT format")[0]
+    message = f"SELECT pg_sleep(0.1);{before_read}SELECT setting FROM pg_settings WHERE name = 'statement_timeout'"
+    with psycopg.connect(url, autocommit=True) as connection:
+        milliseconds = int(connection.pgconn.exec_(message.encode()).get_value(0, 0))
+    assert 600_000 < milliseconds <= 899_900
+
+
 def test_a_command_leaves_no_statement_running(postgres, database):
     database.login.dialed.seconds = 0.1
     with pytest.raises(coord.Unavailable):

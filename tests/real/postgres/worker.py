@@ -51,7 +51,8 @@ class Worker:
         return caller_of(self._here).running_loop().engine.protocol_version, NEWEST
 
     def problem(self):
-        return caller_of(self._here).running_loop().engine.problem
+        loop = caller_of(self._here).running_loop()
+        return loop.call(lambda: loop.engine.problem, MAX_WAIT)  # on the loop, so that the engine has reacted to it
 
     # -- the config map
 

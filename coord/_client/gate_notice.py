@@ -9,6 +9,7 @@ import math
 
 from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.security.permissions import ELECTION
 from coord._platform.logs import Log
 
 _log = Log("coord.session")
@@ -20,15 +21,22 @@ class GateNotice:
     def __init__(self) -> None:
         #: When the gate is expected to open, by this process's clock.
         self._opens_at = -math.inf
+        self._has_warned = False
 
     def record(self, lock: str, reply: replies.Reply, now: float) -> None:
-        """Record the reply to a request for `lock`. Log a warning the first time a reply reports a startup delay."""
+        """Record the reply to a request for `lock`. Log one warning for each delay."""
         if reply[0] not in (replies.GRANTED, replies.WAITING, replies.DENIED):
             return  # a refusal does not show whether the gate is open
-        was_closed, wait = now < self._opens_at, replies.gate_wait(reply)
+        wait = replies.gate_wait(reply)
+        if now >= self._opens_at:
+            self._has_warned = False
         self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
-        if wait > NANOSECONDS and not was_closed:
-            _log.warning("Lock %r cannot be granted yet. %s", lock, self.text(now))
+        if wait <= NANOSECONDS or self._has_warned:
+            return
+        # Candidates wait anyway, and their leader may have kept its lock.
+        self._has_warned = not lock.startswith(ELECTION)
+        log = _log.warning if self._has_warned else _log.info
+        log("Lock %r cannot be granted yet. %s", lock, self.text(now))
 
     def text(self, now: float) -> str:
         """Return a message that explains why lock grants are delayed, or "" if they are not known to be delayed.

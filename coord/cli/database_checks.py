@@ -30,7 +30,7 @@ def findings(settings: Settings) -> Iterator[Finding]:
             yield _check_group(database)
     except NoSchema:
         found = "the login works, but the schema coord does not exist yet, so nothing else was checked"
-        fix = "Start the application. If its role may not create a schema, run the SQL from `coord schema --role`."
+        fix = "Start the application. If its role may not create a schema, use `coord schema --role ROLE`."
         yield Finding("database", WARNING, found, _WHY_DATABASE, fix)
     except CoordError as error:
         yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Correct this, and run the command again.")

@@ -137,7 +137,15 @@ class Applier:
         is_own = pending is not None and row.id.position == pending.appended
         if is_own:
             self._publish(notify=False)
+        protocol = state.machine.protocol
         renewed, outcomes = state.apply(row)
+        if is_own and state.machine.protocol > protocol:
+            _log.warning(
+                "The group now uses protocol version %d, because no process of an older release is running. Releases "
+                "that support only version %d can no longer use it, so upgrade any that start later, as from cron.",
+                state.machine.protocol,
+                protocol,
+            )
         if state.recovery.position == row.id.position:
             self._on_recovery()
         if renewed:

@@ -24,7 +24,7 @@ _log = Log("coord.net")
 
 _MISSING = (
     "the group's rows are missing from the schema coord. Finish restoring them. To start an empty group instead, "
-    "delete the group's rows from coord.log and coord.snapshot, and restart the application"
+    "delete its remaining rows from coord.log and coord.snapshot, and restart the application"
 )
 
 

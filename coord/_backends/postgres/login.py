@@ -22,7 +22,7 @@ _LONGEST_SECONDS = 130
 #: libpq reports no error code for a failed login, so these phrases of libpq, PostgreSQL and poolers identify the
 #: failures that a retry does not fix. Any other failure is retried, including those in another language.
 _REFUSALS = {
-    "Check the user, password and database in the address": re.compile(
+    "Check the user, password and database in the address or its passfile": re.compile(
         r"authentication failed|no password supplied|wrong password|(role|database) .* does not exist|pg_hba\.conf"
         r"|permission denied for database|not permitted to log in|no such (user|database)|user not found",
         re.I,

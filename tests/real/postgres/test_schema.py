@@ -60,7 +60,7 @@ def old_release(tmp_path_factory):
     return {"cwd": directory, "env": {**os.environ, "PYTHONPATH": str(directory)}, "text": True}
 
 
-def test_the_schema_is_upgraded_under_a_worker_of_0_4(postgres, name, url, group, connect, old_release):
+def test_the_schema_is_upgraded_under_a_worker_of_0_4(postgres, name, url, group, connect, old_release, caplog):
     command = [sys.executable, "-c", OLD_WORKER, url, group]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **old_release) as old:
         assert old.stdout.readline() == "holding\n"
@@ -74,6 +74,7 @@ def test_the_schema_is_upgraded_under_a_worker_of_0_4(postgres, name, url, group
     assert old.returncode == 0
     assert here.config.get("old", linearizable=True, timeout=MAX_WAIT) == 1
     assert postgres.ask(schema.FIND_REVISION, name) == [schema.REVISION]
+    until(lambda: "now uses protocol version" in caplog.text, "the warning that 0.4.0 is locked out")
 
 
 @pytest.mark.slow

@@ -63,10 +63,13 @@ def test_a_lock_says_why_it_waits(group, node, caplog):
     assert caplog.text.count("cannot be granted yet") == 1
 
 
-def test_an_election_says_why_it_waits(node):
+def test_an_election_says_why_it_waits(node, caplog):
     election = node.election("boss")
     with pytest.raises(coord.LockTimeout, match=NOTICE), election.lead(timeout=1):
         pass
+    assert "cannot be granted yet" not in caplog.text, "a waiting candidate needs no warning"
+    node.lock("a").acquire(blocking=False)
+    assert "'a' cannot be granted yet" in caplog.text
     with election.lead(timeout=WAIT) as leadership:
         assert leadership.held()
 

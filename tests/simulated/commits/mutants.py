@@ -46,7 +46,7 @@ _OF_PROTOCOL_2 = {
     "the lock is released with the decision": Edit(rules, "_keep", "not record.unfinished", "record.state != INTENT"),
     "an intent does not keep the lock": Edit(rules, "_keep", "not record.unfinished", "not record.pending"),
     "one acknowledgement counts for all branches": Edit(rules, "_acknowledge", "one != branch", "False"),
-    "a put ignores intents": Edit(key_commands, "put", "state.transactions.intent_bytes", "False"),
+    "a put ignores intents": Edit(key_commands, "_plan_single", "state.transactions.intent_bytes", "False"),
     "a transaction ignores intents": Edit(key_commands, "plan", "table.intent_bytes", "False"),
     "closing a number closes all below it": Edit(TransactionTable, "has_closed", " and number not in exceptions", ""),
     "a snapshot loses the pins": Edit(state_snapshot, "_read_decision", "record.id, record.pins", "record.id, ()"),

@@ -243,7 +243,7 @@ THE_MACHINE = [
         "textbook",
         (
             key_commands,
-            "put",
+            "_plan_single",
             "if expected != commands.ANY and",
             "if False and",
         ),

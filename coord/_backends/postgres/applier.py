@@ -29,7 +29,7 @@ from coord.errors import OutcomeUnknown
 _log = Log("coord.session")
 
 #: Seconds that a caller allows for repeating an attempt after a doubtful denial.
-STALL_SECONDS = 3.0
+_REATTEMPT_SECONDS = 3.0
 
 
 class Process(Context, Protocol):
@@ -193,7 +193,9 @@ class Applier:
         elif reply[0] != replies.SESSION_ENDED and (proposal := process.numbering.end(sequence)) is not None:
             process.counters.write_answered()
             if self.doubtful.hold(self.state, proposal, reply):
-                process.requests.doubtful_until = process.now + self.state.longest_lease / NANOSECONDS + STALL_SECONDS
+                process.requests.doubtful_until = (
+                    process.now + self.state.longest_lease / NANOSECONDS + _REATTEMPT_SECONDS
+                )
             else:
                 process.defer(proposal.done, reply)
 

@@ -47,7 +47,7 @@ class Connection:
         #: The response to `_request`. It is withheld while a barrier is in flight.
         self._response: Page | Fetched | None = None
         #: An append has had no response, so its row may be visible without being on the synchronous standby.
-        self._is_in_doubt = False
+        self._has_lost_append = False
         self._is_writing = self._is_closed = False
 
     # -- `Link`
@@ -111,7 +111,7 @@ class Connection:
     def drop(self, problem: str) -> None:
         dialed = self._open
         self.problem = problem
-        self._is_in_doubt |= _carries_commands(self._request)
+        self._has_lost_append |= _carries_commands(self._request)
         self._open = self._request = self._response = None
         self._is_writing = False
         if self._fd >= 0:
@@ -148,9 +148,9 @@ class Connection:
         results = dialed.results
         if results.collect() and self._request is not None and self._response is None:
             self._response = page = sql.response(self._request, results.rows)
-            if self._is_in_doubt and isinstance(page, Page):
+            if self._has_lost_append and isinstance(page, Page):
                 if page.appended and _carries_commands(self._request):
-                    self._is_in_doubt = False  # the engine has resent its commands, and this commit was confirmed
+                    self._has_lost_append = False  # the engine has resent its commands, and this commit was confirmed
                 elif page.is_known:
                     # The engine would report the commands in that row as successful.
                     results.send(sql.barrier(self._group, self._seconds))

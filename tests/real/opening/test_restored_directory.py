@@ -8,12 +8,14 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 import coord
 from cli.harness import run_forked
+from coord._backends.backup import foreign
 from coord._backends.host import Host
 from coord._consensus.machine.transaction_rows import stem_of
 from coord._consensus.storage import liveness
@@ -153,6 +155,7 @@ def test_a_member_of_a_larger_group_refuses_another_installations_backup(directo
         installation(stack, directory / "old")
     backup = copy(directory / "old/a", directory / "backup")
     identity = read_identity(OsFiles(), str(backup))
+    assert not foreign.take_over(str(backup), replace(identity, incarnation=1), LONG), "nor may a single member take it"
     with ExitStack() as stack:
         here = installation(stack, directory / "new")
         swap_in(backup, directory / "new/a", monkeypatch)

@@ -18,7 +18,7 @@ os._exit(0)
 
 
 def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch):
-    monkeypatch.setattr(applier, "STALL_SECONDS", MAX_WAIT)  # the time for the retry that follows the lease
+    monkeypatch.setattr(applier, "_REATTEMPT_SECONDS", MAX_WAIT)  # the time for the retry that follows the lease
     subprocess.run([sys.executable, "-c", _HOLDER, url, group, str(_TTL)], check=True, timeout=2 * MAX_WAIT)
     time.sleep(_TTL + 0.5)  # the TTL must pass while no process runs
     here = connect(options=coord.Options(default_timeout=_TTL - 2))

@@ -25,10 +25,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord._platform import old_paths as _old_paths
-from coord._platform.platforms import check_platform, is_command, is_supported
+from coord._platform.platforms import is_command
 from coord._version import __version__ as __version__
 
-if TYPE_CHECKING or (is_supported() and not is_command()):
+if TYPE_CHECKING or not is_command():
     from coord.public import *  # noqa: F403
     from coord.public import __all__ as __all__
 
@@ -44,12 +44,10 @@ if TYPE_CHECKING or (is_supported() and not is_command()):
                 raise
 
 else:
-    # A portable application may import coord on Windows and catch its errors, as long as it uses nothing else.
     from coord.errors import *  # noqa: F403
 
     def __getattr__(name: str) -> object:
-        if not name.startswith("__") or (name == "__all__" and is_supported()):
-            check_platform()
+        if not name.startswith("__") or name == "__all__":
             import coord.public
 
             return getattr(coord.public, name) if hasattr(coord.public, name) else _old_paths.moved_module(name)

@@ -2,8 +2,3 @@
 
 A member runs this code for its own requests. `coord._client.remote` runs it in a process that has no replica.
 """
-
-from coord._platform.platforms import check_platform
-
-# On Windows `import coord` skips this package, but `coord.aio`, `coord.contrib` and `coord.testing` import it.
-check_platform()

@@ -99,6 +99,12 @@ def postponed() -> Iterator[None]:
             lock.release()
 
 
+def register_at_fork(**hooks: Callable[[], object]) -> None:
+    """Call `os.register_at_fork`, if this system can fork."""
+    if sys.platform != "win32":
+        os.register_at_fork(**hooks)
+
+
 def register(obj: ForkAware) -> None:
     """Register an object whose resources must be released in every forked child."""
     install_hooks()
@@ -113,13 +119,13 @@ def install_hooks() -> None:
     global _hooks_installed, _pid
     run_missed_hooks()
     _pid = os.getpid()
-    if not _hooks_installed and hasattr(os, "register_at_fork"):
+    if not _hooks_installed:
         # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
         # wait for may need, so it must run after ours, and must therefore be registered first.
         import logging  # noqa: F401
 
         _hooks_installed = True
-        os.register_at_fork(
+        register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
         )
         uwsgi.after_fork(run_missed_hooks)
@@ -178,7 +184,8 @@ def is_multiprocessing_child() -> bool:
     """Return whether `multiprocessing` has started this process. Celery's pool does not use that module."""
     process = sys.modules.get("multiprocessing.process")
     parent = None if process is None else process.parent_process()
-    return parent is not None and parent.pid == os.getppid()
+    # Only a fork inherits `parent`. On Windows, the direct parent may be the launcher of a virtual environment.
+    return parent is not None and (sys.platform == "win32" or parent.pid == os.getppid())
 
 
 def _before_fork() -> None:

@@ -12,11 +12,11 @@ import signal
 import sys
 from contextlib import suppress
 from inspect import getattr_static
-from pathlib import PurePath
 from typing import Literal, NamedTuple
 
 from coord._platform import gunicorn, uwsgi
 from coord._platform.instances import instances
+from coord._platform.platforms import program_name
 
 #: The modules whose processes run tasks for their parent.
 _POOLS = (
@@ -41,10 +41,8 @@ _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
 def _program() -> str:
     """Return the name of the script or package that Python runs. A spawned child has that of its parent."""
-    path = PurePath(sys.argv[0] if getattr(sys, "argv", None) else "")
-    if path.stem == "__main__":
-        return path.parent.name
-    return path.name.rpartition(" -m ")[2]  # unittest calls itself "python -m unittest"
+    name = program_name(sys.argv[0] if getattr(sys, "argv", None) else "")
+    return name.rpartition(" -m ")[2]  # unittest calls itself "python -m unittest"
 
 
 #: Also set by coord's pytest plugin, because IDEs and pytest-xdist start pytest under other names.

@@ -1,24 +1,31 @@
-"""Checks that coord can run on this operating system."""
+"""Refuses the features that Windows lacks, and recognizes the program that Python runs."""
 
 from __future__ import annotations
 
+import os
 import sys
-from importlib.util import find_spec
 
 from coord.errors import Unsupported
 
 
-def is_supported() -> bool:
-    return sys.platform != "win32" and find_spec("fcntl") is not None
+def require_posix(feature: str, alternative: str) -> None:
+    """Raise Unsupported on Windows. Call it before the feature has any effect.
 
-
-def check_platform() -> None:
-    """Raise Unsupported on a system that is not POSIX. Call it before importing a module that needs POSIX."""
-    if not is_supported():
+    alternative: a remedy that works on Windows, as a sentence without its full stop.
+    """
+    if sys.platform == "win32":
         raise Unsupported(
-            "coord does not run on Windows. It needs POSIX file locks and Unix sockets. Run it in WSL (Windows "
-            "Subsystem for Linux) or in a Linux container."
+            f"{feature} is not supported on Windows. Nothing was started. {alternative}, or use WSL (Windows "
+            "Subsystem for Linux) or a Linux container."
         )
+
+
+def program_name(path: str) -> str:
+    """Return the name of the script or package at `path`, without the suffix of a launcher for Windows."""
+    directory, name = os.path.split(path)
+    if os.path.splitext(name)[0] == "__main__":  # a launcher is a zip archive with this module
+        name = os.path.basename(directory)
+    return name.removesuffix(".exe").removesuffix(".EXE").removesuffix("-script.py")
 
 
 def is_command() -> bool:
@@ -26,4 +33,4 @@ def is_command() -> bool:
     program = next(iter(getattr(sys, "argv", ())), "")
     if program == "-m" and len(sys.orig_argv) > len(sys.argv):  # Python is still importing the module's package
         program = sys.orig_argv[-len(sys.argv)]
-    return program.rpartition("/")[2] in ("coord", "coord.cli")
+    return program_name(program) in ("coord", "coord.cli")

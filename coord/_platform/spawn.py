@@ -6,7 +6,6 @@ or .pth file runs there, and it finds the standard library before any of the app
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import re
@@ -20,6 +19,9 @@ from coord._platform import forks
 from coord._platform.children import why_noticeable
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.sigpipe import NO_SIGNAL
+
+if sys.platform != "win32":
+    import fcntl
 
 #: Where this package was imported from. Links are resolved now: a deployment may point them at another release.
 _ROOT = os.path.realpath(os.path.dirname(os.path.dirname(os.path.dirname(__file__))))
@@ -132,7 +134,7 @@ class PythonProcess:
                 self._child.kill()
             with suppress(subprocess.TimeoutExpired):
                 self._child.wait(_EXIT_SECONDS)
-        elif kill:
+        elif kill and sys.platform != "win32":
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(self.pid, signal.SIGKILL)
         with ignoring(OSError):
@@ -149,6 +151,8 @@ def _interpreter() -> str:
 
     The result is never the executable of a program that embeds Python, such as uWSGI.
     """
+    if sys.platform == "win32":
+        raise SpawnError("helper processes are not supported on Windows")
     if getattr(sys, "frozen", False):
         raise SpawnError("this is a frozen application, which has no Python interpreter to start")
     # A program that embeds Python, such as uWSGI, reports itself as `sys.executable`.
@@ -177,6 +181,7 @@ def _search_path() -> list[str]:
 
 def _socket_pair() -> tuple[socket.socket, socket.socket]:
     """Return a pair of blocking sockets that avoid file descriptors 0 to 2, even if the application closed stdio."""
+    assert sys.platform != "win32"
     first, second = socket.socketpair()
     with first, second:
         ours, theirs = (socket.socket(fileno=fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 3)) for end in (first, second))

@@ -102,12 +102,14 @@ def reload_signal_blocked() -> Iterator[None]:
     uWSGI's handler calls `exit` on the thread that receives the signal. The running work finishes only if that is the
     main thread.
     """
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP]) if is_worker() else None
+    if sys.platform == "win32" or not is_worker():
+        yield
+        return
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     try:
         yield
     finally:
-        if before is not None:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def defers_start() -> bool:

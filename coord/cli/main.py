@@ -8,7 +8,6 @@ import sys
 from collections.abc import Sequence
 
 from coord._backends.control.errors import FAILED, USAGE, CommandError, exit_code
-from coord._platform.platforms import check_platform
 from coord.cli.output import INTERRUPTED, Interrupted, complain
 from coord.errors import CoordError
 
@@ -51,8 +50,7 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
 
 
 def _run(arguments: Sequence[str], application: str) -> int:
-    check_platform()
-    # The subcommands cannot be imported on an unsupported platform.
+    # Imported here, so that Ctrl-C during the import prints no traceback.
     from coord.cli.commands import build_parser, warnings_for
     from coord.cli.control import refuse_on_postgres, select_seeds_on_spare
 

@@ -21,7 +21,7 @@ from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
 from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
-from coord._platform import frameworks, green_threads, logs
+from coord._platform import forks, frameworks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.shutdown import FINISH_SECONDS
 from coord.aio.bridge import bind_handles, spawn
@@ -82,7 +82,7 @@ class _Worker:
 
     def run(self) -> None:
         self._handle_signals()
-        os.register_at_fork(after_in_child=self._restore_signals)
+        forks.register_at_fork(after_in_child=self._restore_signals)
         found = application.load(self._name)  # outside the event loop, where Django would refuse to use the database
         if green_threads.is_gevent_patched():
             # All greenlets would count as running in the event loop.

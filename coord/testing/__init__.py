@@ -18,7 +18,7 @@ __all__ = ["QUICK", "Group", "check_participant", "in_memory", "skip_retry_delay
 
 
 def __getattr__(name: str) -> Any:
-    """Import the tools lazily. pytest always loads this package, even on Windows and even if no test needs it."""
+    """Import the tools lazily. pytest always loads this package, even if no test needs it."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from coord.testing import group, isolation, jobs, participants

@@ -81,7 +81,7 @@ class Lifecycle:
         #: This coordinator has been reported as still running in uWSGI's master.
         self._stays_in_master = False
         if uwsgi.is_master():
-            os.register_at_fork(before=self._leave_uwsgi_master)
+            forks.register_at_fork(before=self._leave_uwsgi_master)
 
     def _forget_threads(self) -> None:
         #: The id of the thread that is starting the coordinator, or 0.

@@ -96,5 +96,5 @@ def _prepare() -> coord.aio.Coordinator:
     if frameworks.master() is not None:
         close_pools()  # uWSGI may fork without Python's hooks
         master = os.getpid()
-        os.register_at_fork(before=lambda: close_pools() if os.getpid() == master else None)
+        forks.register_at_fork(before=lambda: close_pools() if os.getpid() == master else None)
     return _handle()

@@ -11,7 +11,6 @@ They are not memory-mapped, because a full or stalled disk would then kill or fr
 from __future__ import annotations
 
 import errno
-import fcntl
 import itertools
 import os
 import struct
@@ -24,8 +23,10 @@ from typing import Any
 import msgpack
 
 from coord._consensus.storage.directory import IDENTITY, boot_id
+from coord._platform import file_locks
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
+from coord._platform.files import NO_ATIME, NO_BLOCK, NO_FOLLOW, read_at, write_at
 from coord._platform.ownership import keep_owner
 from coord.metrics.names import Table
 
@@ -37,8 +38,6 @@ _COPY_BYTES = 128 * 1024
 _CRC, _HEADER = struct.Struct("<I"), struct.Struct("<QI")
 #: The CRC also covers the format and the boot id, so copies of another format or boot are ignored.
 _FORMAT = b"coord metrics 1"
-#: Updating the access time would make a scrape wait for a stalled disk.
-_NO_ATIME = getattr(os, "O_NOATIME", 0)
 
 
 class MetricsDirectory:
@@ -54,7 +53,7 @@ class MetricsDirectory:
             name = f"{_PREFIX}{number}"
             file = self._open(name, os.O_RDWR | os.O_CREAT)
             try:
-                file.lock(fcntl.LOCK_EX)
+                file.lock()
             except OSError as error:
                 file.close()
                 if not isinstance(error, BlockingIOError):
@@ -85,7 +84,7 @@ class MetricsDirectory:
         if change(table) == table:
             return table
         with closing(self._open(_NAMES, os.O_RDWR | os.O_CREAT)) as file:
-            file.lock(fcntl.LOCK_EX)
+            file.lock()
             table = change(file.read())
             file.write(dict(table))
         return table
@@ -96,8 +95,8 @@ class MetricsDirectory:
         try:
             fd = descriptors.open(self.path, os.O_RDONLY)
             try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                fcntl.flock(fd, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
+                file_locks.lock(fd)
+                file_locks.unlock(fd)  # a child that C code has just forked shares the lock
             finally:
                 descriptors.close(fd)
         except OSError:
@@ -122,7 +121,7 @@ class ScrapeMark:
         self._path, self._pid, descriptors = path, os.getpid(), Descriptors()
         self._fd = descriptors.open(path, os.O_RDONLY)
         weakref.finalize(self, descriptors.close, self._fd).atexit = False
-        fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        file_locks.lock(self._fd, shared=True)
 
     def is_valid(self) -> bool:
         """Return False in a forked child, and if the directory has been replaced."""
@@ -139,22 +138,23 @@ class MetricsFile:
         self.path, self._seed = path, seed
         self._descriptors = Descriptors()
         self._serial = 0
-        flags |= os.O_NOFOLLOW | os.O_NONBLOCK
+        flags |= NO_FOLLOW | NO_BLOCK
         try:
-            self._fd = self._descriptors.open(path, flags | _NO_ATIME)
+            # Updating the access time would make a scrape wait for a stalled disk.
+            self._fd = self._descriptors.open(path, flags | NO_ATIME)
         except PermissionError:  # only a file's owner may use O_NOATIME
             self._fd = self._descriptors.open(path, flags)
         if flags & os.O_CREAT:
             keep_owner(path, self._fd)
 
-    def lock(self, mode: int) -> None:
+    def lock(self, *, shared: bool = False) -> None:
         """Lock the file until `close`. Raises BlockingIOError if another process holds a conflicting lock."""
-        fcntl.flock(self._fd, mode | fcntl.LOCK_NB)
+        file_locks.lock(self._fd, shared=shared)
 
     def has_writer(self) -> bool:
         """Return whether the process that claimed this file is alive."""
         try:
-            self.lock(fcntl.LOCK_SH)
+            self.lock(shared=True)
         except BlockingIOError:
             return True
         return False
@@ -167,7 +167,7 @@ class MetricsFile:
 
         Return an empty dict if neither copy is intact.
         """
-        data = memoryview(os.pread(self._fd, 2 * _COPY_BYTES, 0))
+        data = memoryview(read_at(self._fd, 2 * _COPY_BYTES, 0))
         self._serial, body = max(self._parse(data[:_COPY_BYTES]), self._parse(data[_COPY_BYTES:]))
         content: dict[Any, Any] = msgpack.unpackb(body, use_list=False, strict_map_key=False) if body else {}
         return content
@@ -179,7 +179,7 @@ class MetricsFile:
         data = _CRC.pack(zlib.crc32(data, self._seed)) + data
         if len(data) > _COPY_BYTES:
             raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), self.path)
-        if os.pwrite(self._fd, data, self._serial % 2 * _COPY_BYTES) < len(data):
+        if write_at(self._fd, data, self._serial % 2 * _COPY_BYTES) < len(data):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
         self._serial += 1
 

@@ -6,7 +6,6 @@ if several processes stop together, at least one finds none. The kernel releases
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from collections.abc import Iterator
@@ -15,8 +14,10 @@ from contextlib import contextmanager
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import is_retired
+from coord._platform import file_locks
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
+from coord._platform.files import NO_FOLLOW
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord.errors import ConfigurationError, IdentityError, Unavailable
@@ -36,7 +37,7 @@ class Presence:
         deadline = clock() + timeout
         try:
             self._descriptor = _open(self._files, directory)
-            while not _try_lock(self._descriptor, fcntl.LOCK_SH):
+            while not file_locks.try_lock(self._descriptor, shared=True):
                 if clock() >= deadline:
                     self.release()
                     raise Unavailable(f"A paused process has locked {directory}/{_FILE}. Resume or kill that process.")
@@ -64,7 +65,7 @@ def is_in_use(directory: str) -> bool:
     """
     try:
         with _opened(directory) as descriptor:
-            return not _try_lock(descriptor, fcntl.LOCK_EX)
+            return not file_locks.try_lock(descriptor)
     except OSError as error:
         reraise_interrupt(error)
         return True
@@ -117,14 +118,6 @@ def _opened(directory: str) -> Iterator[int]:
 
 def _open(files: Descriptors, directory: str) -> int:
     path = f"{directory}/{_FILE}"
-    descriptor = files.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)
+    descriptor = files.open(path, os.O_RDWR | os.O_CREAT | NO_FOLLOW)
     keep_owner(path, descriptor)
     return descriptor
-
-
-def _try_lock(descriptor: int, mode: int) -> bool:
-    try:
-        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from coord._consensus.storage.directory import boot_id
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
+from coord._platform.files import NO_FOLLOW, write_at
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 
@@ -46,7 +47,7 @@ class LeaseFile:
         self._files, self._file = Descriptors(), -1
         path = os.path.join(directory, _FILE)
         try:
-            self._file = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+            self._file = self._files.open(path, os.O_RDWR | os.O_CREAT | NO_FOLLOW)
             keep_owner(path, self._file)
         except OSError as error:
             self._log_failure(error)
@@ -56,7 +57,7 @@ class LeaseFile:
         if now == self._written or self._file < 0:
             return
         try:
-            os.pwrite(self._file, f"{_boot()} {now.until:.6f} {now.undelayed:.6f}".encode().ljust(_FILE_BYTES), 0)
+            write_at(self._file, f"{_boot()} {now.until:.6f} {now.undelayed:.6f}".encode().ljust(_FILE_BYTES), 0)
             self._written = now
         except OSError as error:
             self._log_failure(error)

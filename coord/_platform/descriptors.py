@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from coord._platform import forks
+from coord._platform.files import open_file
 
 #: The owners with open file descriptors. A lock may be left open on purpose, so they are referenced strongly.
 _owners: set[Descriptors] = set()
@@ -23,11 +24,11 @@ class Descriptors:
     def __init__(self) -> None:
         self._open: set[int] = set()
 
-    def open(self, path: str, flags: int, mode: int = 0o600) -> int:
-        """Open a file like `os.open`, and have forked children close it."""
+    def open(self, path: str, flags: int) -> int:
+        """Open a file with `open_file`, and have forked children close it."""
         forks.register(self)
         with forks.postponed():
-            descriptor = os.open(path, flags | os.O_CLOEXEC, mode)
+            descriptor = open_file(path, flags)
             self._open.add(descriptor)
             _owners.add(self)
         return descriptor

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import stat
+import sys
 
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
@@ -26,6 +27,8 @@ def keep_owner(path: str, descriptor: int | None = None) -> None:
 
     descriptor: the open file, if there is one. Unlike the path, the directory's owner cannot swap it for another file.
     """
+    if sys.platform == "win32":
+        return
     if os.geteuid() != 0:
         return
     try:

@@ -11,7 +11,6 @@ File layout, little endian::
 from __future__ import annotations
 
 import argparse
-import fcntl
 import json
 import os
 import struct
@@ -35,6 +34,7 @@ from coord._consensus.machine.state_snapshot import DamagedState, MachineState, 
 from coord._consensus.raft.membership import read_membership
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.frame import fingerprint
+from coord._platform import file_locks, files
 from coord.cli import database_backup
 from coord.cli.control import add_timeout, addresses_of, data_dir_of
 from coord.cli.database import add_database_arguments, database_of
@@ -161,15 +161,15 @@ def write_file(path: str, saved: BackupMetadata, content: Iterable[bytes]) -> Ba
     """Write the backup atomically, and return `saved` with its size and sha256. Raises CommandError on failure."""
     temporary = f"{path}.{os.getpid()}.tmp"
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        descriptor = files.open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         try:
             with open(descriptor, "wb") as file:
                 saved = _write_all(file, saved, content)
                 file.flush()
-                os.fsync(file.fileno())
-            os.rename(temporary, path)
+                files.sync(file.fileno())
+            files.replace(temporary, path)
         except BaseException:
-            os.unlink(temporary)
+            files.remove(temporary)
             raise
         _sync_directory(path)
     except OSError as error:
@@ -191,11 +191,7 @@ def _write_all(file: Any, saved: BackupMetadata, content: Iterable[bytes]) -> Ba
 
 
 def _sync_directory(path: str) -> None:
-    descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    files.sync_directory(os.path.dirname(os.path.abspath(path)))
 
 
 @contextmanager
@@ -207,7 +203,7 @@ def open_file(path: str) -> Iterator[tuple[BackupMetadata, MachineState]]:
     with ExitStack() as stack:
         try:
             file = stack.enter_context(open(path, "rb"))
-            fcntl.flock(file.fileno(), fcntl.LOCK_EX)
+            file_locks.lock(file.fileno(), wait=True)
             saved = _read_description(path, file)
             state = _read_content(path, file, saved)
         except OSError as error:
@@ -542,8 +538,8 @@ class RestoreHistory:
             with open(temporary, "w", encoding="utf-8") as file:
                 json.dump(self._rows, file, indent=1)
                 file.flush()
-                os.fsync(file.fileno())
-            os.rename(temporary, self._path)
+                files.sync(file.fileno())
+            files.replace(temporary, self._path)
             _sync_directory(self._path)
         except OSError as error:
             if required:

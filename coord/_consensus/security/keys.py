@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import os
 import re
-import stat
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, NO_PERMISSIONS, Permissions, parse_permissions
+from coord._platform import files
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
@@ -212,11 +212,10 @@ def generate(path: str) -> str:
     Raises FileExistsError if the file exists, and another OSError if it cannot be written.
     """
     secret = new_secret()
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with open(fd, "w", encoding="ascii") as file:
+    with open(path, "x", encoding="ascii", newline="\n", opener=files.open_file) as file:
         file.write(f"# coord: a secret key. Anyone who can read this file can impersonate its owner.\n{secret.hex()}\n")
         file.flush()
-        os.fsync(fd)
+        files.sync(file.fileno())
     return public_of(secret).hex()
 
 
@@ -252,15 +251,24 @@ def _entry(role: str, name: str, text: str, where: str) -> TrustedKey:
         raise ConfigurationError(f"{where}: {error}") from error
 
 
-def _read_secret(path: str) -> str:
-    text, found = _read(path)
-    # Allow group read access if root owns the file, because Kubernetes mounts a Secret that way for an fsGroup.
-    if found.st_mode & (0o037 if found.st_uid == 0 else 0o077):
+def _require_private(path: str, descriptor: int) -> None:
+    if not files.is_private(descriptor):
         raise ConfigurationError(
-            f"{path} is accessible to users other than its owner (mode {stat.S_IMODE(found.st_mode):04o}). Anyone who "
-            f"has read it can impersonate this process. Run chmod 600 {path} (for a Kubernetes Secret, set defaultMode "
-            "0440 and an fsGroup), and replace the key unless you trust all of those users."
+            f"{path} is accessible to users other than its owner ({files.describe_access(descriptor)}). Anyone who "
+            f"has read it can impersonate this process. Run {files.restrict_command(path)} (for a Kubernetes Secret, "
+            "set defaultMode 0440 and an fsGroup), and replace the key unless you trust all of those users."
         )
+
+
+def _require_write_protected(path: str, descriptor: int) -> None:
+    if not files.is_write_protected(descriptor):
+        raise ConfigurationError(
+            f"{path} is writable by users other than its owner. Run {files.restrict_command(path, only_writes=True)}"
+        )
+
+
+def _read_secret(path: str) -> str:
+    text = _read(path, _require_private)
     lines = [words for _, words in _lines(text, path)]
     if len(lines) != 1 or len(lines[0]) != 1 or not _KEY.fullmatch(lines[0][0]):
         raise ConfigurationError(f"{path} is not a secret key file. It must contain one line of {_A_KEY}.")
@@ -268,9 +276,7 @@ def _read_secret(path: str) -> str:
 
 
 def _read_list(path: str) -> list[TrustedKey]:
-    text, found = _read(path)
-    if found.st_mode & 0o022:
-        raise ConfigurationError(f"{path} is writable by users other than its owner. Run chmod go-w {path}")
+    text = _read(path, _require_write_protected)
     entries = []
     for number, words in _lines(text, path):
         where = f"{path}:{number}"
@@ -282,19 +288,23 @@ def _read_list(path: str) -> list[TrustedKey]:
     return entries
 
 
-def _read(path: str) -> tuple[str, os.stat_result]:
-    """Return the text and the stat result of a file."""
+def _read(path: str, check_access: Callable[[str, int], None]) -> str:
+    """Return the text of a file, after passing its path and file descriptor to `check_access`."""
     try:
-        with open(path, "rb") as file:
-            data = file.read(_FILE_BYTES_MAX + 1)
-            found = os.fstat(file.fileno())
+        with open(path, "rb", opener=files.open_file) as file:
+            text = _decode(path, file.read(_FILE_BYTES_MAX + 1))
+            check_access(path, file.fileno())
     except OSError as error:
         reraise_interrupt(error)
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+    return text
+
+
+def _decode(path: str, data: bytes) -> str:
     if len(data) > _FILE_BYTES_MAX:
         raise ConfigurationError(f"{path} is too large to be a key file or a key list")
     try:
-        return decode_settings(data), found
+        return decode_settings(data)
     except ValueError as error:
         raise ConfigurationError(f"{path}: {error}") from error
 

@@ -8,7 +8,6 @@ mistaken for its predecessor (pitfalls 46 and 50).
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import struct
 import zlib
@@ -22,6 +21,7 @@ from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.records import unknown_format
 from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
+from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
@@ -253,14 +253,14 @@ def is_locked(path: str) -> bool:
     """
     files = Descriptors()
     try:
-        descriptor = files.open(f"{path}/{LOCK}", os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = files.open(f"{path}/{LOCK}", os.O_RDONLY)
     except OSError as error:
         reraise_interrupt(error)
         return False
     try:
         # Use a shared lock, so that processes that are only checking do not mistake each other for the owner.
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that C code has just forked shares the lock
+        file_locks.lock(descriptor, shared=True)
+        file_locks.unlock(descriptor)  # a child that C code has just forked shares the lock
     except OSError as error:
         reraise_interrupt(error)
         return isinstance(error, BlockingIOError)

@@ -10,12 +10,12 @@ full disk would then kill the application's process with a signal instead of rai
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import threading
 from collections.abc import Sequence
 from typing import Protocol
 
+from coord._platform import file_locks, files
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
@@ -28,10 +28,9 @@ _JOIN_BYTES_MAX = 64 << 10
 _ZEROS_BYTES = 1 << 20
 #: Small appends initialize a preallocated file in chunks of this size. Large appends would gain too little from that.
 _CHUNK_BYTES, _PADDED_BYTES_MAX = 128 << 10, 32 << 10
-_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
-_READ = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
-_LOCK = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+_READ = os.O_RDONLY | files.NO_FOLLOW
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | files.NO_FOLLOW
+_LOCK = os.O_RDWR | os.O_CREAT | files.NO_FOLLOW
 
 
 class Files(Protocol):
@@ -101,9 +100,9 @@ class OsFiles:
         self._spare = -1
         self._spare_lock = threading.Lock()
 
-    def _open(self, path: str, flags: int, mode: int = 0o600) -> int:
+    def _open(self, path: str, flags: int) -> int:
         try:
-            return self._descriptors.open(path, flags, mode)
+            return self._descriptors.open(path, flags)
         except OSError as error:
             reraise_interrupt(error)
             if error.errno not in (errno.EMFILE, errno.ENFILE) or self._spare < 0:
@@ -112,7 +111,7 @@ class OsFiles:
             if self._spare >= 0:
                 self._descriptors.close(self._spare)
                 self._spare = -1
-            return self._descriptors.open(path, flags, mode)
+            return self._descriptors.open(path, flags)
 
     def _keep_spare(self) -> None:
         """Reopen the spare file descriptor if it is not open. Call this after closing another descriptor."""
@@ -126,7 +125,7 @@ class OsFiles:
         if parent != os.path.abspath(path) and not os.path.lexists(parent):
             self.make_directory(parent)
         try:
-            os.mkdir(path, 0o700)
+            files.make_private_directory(path)
         except FileExistsError:
             # Another process may have made it meanwhile.
             if not os.path.isdir(path):
@@ -146,7 +145,7 @@ class OsFiles:
         try:
             pieces = []
             while size > 0:
-                piece = os.pread(descriptor, size, offset)
+                piece = files.read_at(descriptor, size, offset)
                 if not piece:
                     break
                 pieces.append(piece)
@@ -157,12 +156,12 @@ class OsFiles:
             self._close(descriptor)
 
     def lock(self, path: str, content: bytes) -> int:
-        descriptor = self._descriptors.open(path, _LOCK, 0o600)
+        descriptor = self._descriptors.open(path, _LOCK)
         try:
             keep_owner(path, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file_locks.lock(descriptor)
             os.ftruncate(descriptor, 0)
-            os.pwrite(descriptor, content, 0)
+            files.write_at(descriptor, content, 0)
         except BaseException:
             self._descriptors.close(descriptor)
             raise
@@ -187,37 +186,37 @@ class OsFiles:
                 _allocate(descriptor, size)
         except BaseException:
             self._descriptors.close(descriptor)
-            os.unlink(path)
+            files.remove(path)
             raise
         return descriptor
 
     def write(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
         total = sum(map(len, buffers))
         if total <= _JOIN_BYTES_MAX:
-            _write_all(handle, offset, [b"".join(buffers)])
+            files.write_all(handle, [b"".join(buffers)], offset)
             return
         for start in range(0, len(buffers), _BUFFERS_MAX):
             some = buffers[start : start + _BUFFERS_MAX]
-            _write_all(handle, offset, some)
+            files.write_all(handle, some, offset)
             offset += sum(map(len, some))
 
     def write_synced(self, handle: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
         # Use one system call instead of two, because the thread must reacquire the GIL after each.
         data = b"".join(buffers) if sum(map(len, buffers)) <= _JOIN_BYTES_MAX else b""
-        if data and _writes_through(handle, offset, data + _padding(handle, offset, offset + len(data))):
+        if data and files.write_through(handle, data + _padding(handle, offset, offset + len(data)), offset):
             return
         self.write(handle, offset, buffers)
         self.sync(handle)
 
     def sync(self, handle: int) -> None:
-        _sync_data(handle)
+        files.sync(handle)
 
     def close(self, handle: int) -> None:
         # A forked child shares its parent's file lock. The owner therefore unlocks explicitly, so that a surviving
         # child does not keep the directory locked. A child only closes the file (pitfall 49).
         owner = self._lock_owners.pop(handle, None)
         if owner == os.getpid():
-            fcntl.flock(handle, fcntl.LOCK_UN)
+            file_locks.unlock(handle)
         if owner is not None and self._spare >= 0:
             spare, self._spare = self._spare, -1
             with ignoring(OSError):
@@ -230,29 +229,13 @@ class OsFiles:
             self._keep_spare()
 
     def rename(self, old: str, new: str) -> None:
-        os.rename(old, new)
+        files.replace(old, new)
 
     def unlink(self, path: str) -> None:
-        os.unlink(path)
+        files.remove(path)
 
     def sync_directory(self, path: str) -> None:
-        descriptor = self._open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            _sync_directory(descriptor)
-        finally:
-            self._close(descriptor)
-
-
-def _write_all(descriptor: int, offset: int, buffers: Sequence[bytes | memoryview]) -> None:
-    """Write all of `buffers`, continuing after short writes caused by a signal or a nearly full disk."""
-    while buffers:
-        written = os.pwritev(descriptor, buffers, offset)
-        if written == sum(map(len, buffers)):
-            return
-        if written == 0:
-            raise OSError(errno.EIO, "the disk accepted 0 bytes without reporting an error")
-        offset += written
-        buffers = [memoryview(b"".join(buffers))[written:]]
+        files.sync_directory(path, self._open, self._close)
 
 
 def _padding(descriptor: int, start: int, end: int) -> bytes:
@@ -268,50 +251,12 @@ def _padding(descriptor: int, start: int, end: int) -> bytes:
     return bytes(max(0, min(-end % _CHUNK_BYTES, os.fstat(descriptor).st_size - end)))
 
 
-def _writes_through(descriptor: int, offset: int, data: bytes) -> bool:
-    """Write `data` durably with the RWF_DSYNC flag, which acts like an fdatasync of only these bytes.
-
-    Returns False if the operating system or file system does not support the flag, or if only part of the data was
-    written.
-    """
-    if not _DSYNC:
-        return False
-    try:
-        return os.pwritev(descriptor, [data], offset, _DSYNC) == len(data)
-    except OSError as error:
-        if error.errno in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
-            return False
-        raise
-
-
 def _allocate(descriptor: int, size: int) -> None:
     """Preallocate space, so that later syncs need not update the file size and a full disk is detected early."""
-    try:
-        os.posix_fallocate(descriptor, 0, size)
-    except (AttributeError, OSError) as error:
-        reraise_interrupt(error)
-        # Some file systems do not support this call, and macOS lacks it. With a sparse file, a full disk would only be
-        # detected when a record is written, and the log cannot continue after a failed write.
-        if isinstance(error, OSError) and error.errno not in (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
-            raise
-        zeros = bytes(min(size, _ZEROS_BYTES))
-        for offset in range(0, size, _ZEROS_BYTES):
-            _write_all(descriptor, offset, [memoryview(zeros)[: size - offset]])
-
-
-def _sync_directory(descriptor: int) -> None:
-    if not _sync_drive(descriptor):
-        os.fsync(descriptor)
-
-
-def _sync_data(descriptor: int) -> None:
-    if not _sync_drive(descriptor):
-        os.fdatasync(descriptor)
-
-
-def _sync_drive(descriptor: int) -> bool:
-    """Flush the drive's cache on macOS, because fsync does not do so there. Return False on other systems."""
-    if not hasattr(fcntl, "F_FULLFSYNC"):
-        return False
-    fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    return True
+    if files.allocate(descriptor, size):
+        return
+    # With a sparse file, a full disk would only be detected when a record is written, and the log cannot continue after
+    # a failed write.
+    zeros = bytes(min(size, _ZEROS_BYTES))
+    for offset in range(0, size, _ZEROS_BYTES):
+        files.write_all(descriptor, [memoryview(zeros)[: size - offset]], offset)

@@ -10,13 +10,14 @@ and inode on which it was locked. No other file can have that stamp while the pr
 
 from __future__ import annotations
 
-import fcntl
 import os
 import random
 from enum import Enum, auto
 
 from coord._consensus.storage.directory import boot_id
+from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
+from coord._platform.files import NO_FOLLOW, open_file, read_at, write_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 
@@ -28,7 +29,6 @@ _MEMBER = "member-"
 _VERSION_IF_EMPTY = 2
 #: The size of the version field, which is all that older releases read, and the maximum size of the stamp after it.
 _VERSION_BYTES, _STAMP_BYTES = 8, 160
-_FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class LivenessLock:
@@ -48,16 +48,16 @@ class LivenessLock:
         self._files, self._descriptor = Descriptors(), -1
         try:
             # Another process may remove the file before it is locked. This process's liveness is then unknown.
-            self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | _FLAGS, 0o600)
+            self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | NO_FOLLOW)
             keep_owner(self._path, self._descriptor)
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file_locks.lock(self._descriptor)
         except OSError as error:
             self._unlock()
             reraise_interrupt(error)
             return
         field = b"" if version is None else b"%d\n" % version
         with ignoring(OSError):  # on a full disk this process counts as one of an older release, which is safe
-            os.pwrite(self._descriptor, field.ljust(_VERSION_BYTES) + _stamp(self._descriptor), 0)
+            write_at(self._descriptor, field.ljust(_VERSION_BYTES) + _stamp(self._descriptor), 0)
 
     def release(self) -> None:
         """Release the lock. Call this only after all work that this process started has finished. Idempotent."""
@@ -92,14 +92,14 @@ def is_held(directory: str, name: str) -> bool:
 def _probe(directory: str, name: str) -> _State:
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
-        descriptor = files.open(path, os.O_RDONLY | _FLAGS)
+        descriptor = files.open(path, os.O_RDONLY | NO_FOLLOW)
     except OSError as error:
         reraise_interrupt(error)
         return _State.UNKNOWN if isinstance(error, FileNotFoundError) else _State.HELD
     try:
         # Use a shared lock, so that concurrent checks do not mistake each other for the owner.
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        is_original = os.pread(descriptor, _STAMP_BYTES, _VERSION_BYTES) == _stamp(descriptor)
+        file_locks.lock(descriptor, shared=True)
+        is_original = read_at(descriptor, _STAMP_BYTES, _VERSION_BYTES) == _stamp(descriptor)
     except OSError as error:
         reraise_interrupt(error)
         return _State.HELD
@@ -118,8 +118,8 @@ def _stamp(descriptor: int) -> bytes:
 def used_since_boot(directory: str) -> bool:
     """Return whether the directory has a lock file, or a copy of one, that was created since this machine booted."""
     for name in _names(directory):
-        with ignoring(OSError), open(os.open(f"{directory}/{PREFIX}{name}", os.O_RDONLY | _FLAGS), "rb") as file:
-            if os.pread(file.fileno(), _STAMP_BYTES, _VERSION_BYTES).startswith(boot_id() + b" "):
+        with ignoring(OSError), open(open_file(f"{directory}/{PREFIX}{name}", os.O_RDONLY | NO_FOLLOW), "rb") as file:
+            if read_at(file.fileno(), _STAMP_BYTES, _VERSION_BYTES).startswith(boot_id() + b" "):
                 return True
     return False
 
@@ -151,7 +151,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
         if name == file or name.startswith(_MEMBER):
             continue
         try:
-            with open(os.open(f"{directory}/{file}", os.O_RDONLY | _FLAGS), "rb") as opened:
+            with open(open_file(f"{directory}/{file}", os.O_RDONLY | NO_FOLLOW), "rb") as opened:
                 text = opened.read(_VERSION_BYTES).strip()
         except (FileNotFoundError, PermissionError):
             continue  # it has just ended, or another user left it behind

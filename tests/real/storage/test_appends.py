@@ -24,7 +24,7 @@ def test_padding_changes_neither_content_nor_size(tmp_path, size):
     disk.close(handle)
 
 
-@pytest.mark.skipif(not files._DSYNC, reason="platform: needs RWF_DSYNC")
+@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="platform: needs RWF_DSYNC")
 def test_only_a_small_append_that_enters_a_chunk_is_padded(tmp_path, monkeypatch):
     disk, written = OsFiles(), []
     handle = disk.create(str(tmp_path / "segment"), 4 * CHUNK)

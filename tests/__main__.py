@@ -13,6 +13,8 @@ from support.checkout import IMPORT_ROOTS, ROOT
 COMMANDS = {
     "repeat": "the real tests that you changed, several times under CPU load",
     "conformance": "the public API on every entry point, with a matrix of the results",
+    "macos": "tests without the facilities that macOS lacks",
+    "wine": "tests on a Windows Python under Wine",
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
     "mutants": "known bugs, injected one at a time, and how soon the simulation catches each",
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",
@@ -44,6 +46,8 @@ _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile",
 _MODULES = {
     **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
     "repeat": "support.repeat",
+    "macos": "support.other_systems.macos",
+    "wine": "support.other_systems.wine",
     "sharded": "campaigns.shards",
     "scheduled": "campaigns.schedules",
     "mutants": "simulation.mutant_search",

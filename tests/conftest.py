@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import depth, leaks, skips
+from support import depth, leaks, skips, windows
 from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
@@ -46,9 +46,10 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 
 # A shell ignores SIGINT in background jobs, and nohup ignores SIGHUP. Tests send both signals to child processes, which
 # inherit an ignored signal but not a handler.
-for _signal, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, lambda number, frame: None)):
-    if signal.getsignal(_signal) is signal.SIG_IGN:
-        signal.signal(_signal, _handler)
+if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+if not windows.IS_WINDOWS and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda number, frame: None)
 #: With PYTHONDONTWRITEBYTECODE, each of the hundreds of child processes would compile coord again, which takes longer
 #: than importing it. They share this temporary bytecode cache instead.
 _COMPILED = ""
@@ -60,6 +61,7 @@ os.environ["COORD_SINGLE_MACHINE"] = "1"
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips)
+    config.pluginmanager.register(windows)
     leaks.register(config)
 
 
@@ -116,7 +118,7 @@ def forbid_processes_and_sockets(request: pytest.FixtureRequest, monkeypatch: py
         (socket.socket, "connect"),
         (ZeroMQTransport, "start"),
     ):
-        monkeypatch.setattr(owner, name, _refuse(name))
+        monkeypatch.setattr(owner, name, _refuse(name), raising=name != "fork")
 
 
 def _refuse(name: str) -> Any:

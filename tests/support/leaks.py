@@ -156,7 +156,8 @@ def _collections() -> list[str]:
 
 def _pids() -> set[int]:
     """Return the ids of all processes, or nothing on a system without /proc."""
-    return {int(name) for name in (os.listdir("/proc") if os.path.isdir("/proc") else ()) if name.isdigit()}
+    has_proc = sys.platform == "linux" and os.path.isdir("/proc")
+    return {int(name) for name in (os.listdir("/proc") if has_proc else ()) if name.isdigit()}
 
 
 def _process(pid: int) -> Process | None:

@@ -6,13 +6,15 @@ take it meanwhile. Each port therefore also has a lock file, which is held until
 
 from __future__ import annotations
 
-import fcntl
 import os
 import random
 import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+
+from coord._platform import file_locks
+from support.windows import IS_WINDOWS
 
 #: Below the ephemeral range, so that no outgoing connection takes a member's port while the member is down.
 _PORTS = range(15_000, 30_000)
@@ -21,14 +23,17 @@ _kept: list[int] = []
 
 def free_port() -> int:
     """Return an unused loopback port, which is reserved until this process exits."""
-    directory = Path(tempfile.gettempdir()) / f"coord-test-ports-{os.getuid()}"
+    user = "own" if IS_WINDOWS else os.getuid()  # on Windows, each user has a temporary directory
+    directory = Path(tempfile.gettempdir()) / f"coord-test-ports-{user}"
     directory.mkdir(mode=0o700, exist_ok=True)
     for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
-        lock = os.open(directory / str(port), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = os.open(directory / str(port), os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file_locks.lock(lock)
             with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.setsockopt(
+                    socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE if IS_WINDOWS else socket.SO_REUSEADDR, 1
+                )
                 probe.bind(("127.0.0.1", port))
         except OSError:
             os.close(lock)

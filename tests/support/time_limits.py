@@ -5,17 +5,19 @@ import sys
 
 import pytest
 
+_SIGNAL = signal.SIGBREAK if sys.platform == "win32" else signal.SIGUSR1
+
 
 class SoftTimeLimit(Exception):
     """Like Celery's SoftTimeLimitExceeded."""
 
 
 def run_handler(handler):
-    before = signal.signal(signal.SIGUSR1, handler)
+    before = signal.signal(_SIGNAL, handler)
     try:
-        signal.raise_signal(signal.SIGUSR1)
+        signal.raise_signal(_SIGNAL)
     finally:
-        signal.signal(signal.SIGUSR1, before)
+        signal.signal(_SIGNAL, before)
 
 
 def expire(error):

@@ -77,7 +77,7 @@ def pytest_generate_tests(metafunc):
         if "postgres-fork" in default:
             default.discard("postgres")
         default = {next((name for name in names if name in default), None) for names in _KINDS}
-    cases = [(entry, f"on={entry.name}", () if entry.name in default else pytest.mark.slow) for entry in entries]
+    cases = [(entry, f"on={entry.name}", _marks(entry, entry.name not in default)) for entry in entries]
     if "size" not in metafunc.fixturenames:
         metafunc.parametrize("entry", [pytest.param(entry, id=label, marks=marks) for entry, label, marks in cases])
         return
@@ -85,8 +85,15 @@ def pytest_generate_tests(metafunc):
     for entry, label, marks in cases:
         sized.append(pytest.param(entry, _full if entry.name == "single" else _tenth, id=label, marks=marks))
         if entry.name in ("connect", "etcd"):
-            sized.append(pytest.param(entry, _full, id=f"{label}-full", marks=pytest.mark.slow))
+            sized.append(pytest.param(entry, _full, id=f"{label}-full", marks=_marks(entry, is_slow=True)))
     metafunc.parametrize(("entry", "size"), sized)
+
+
+def _marks(entry, is_slow):
+    marks = [pytest.mark.slow] if is_slow else []
+    if entry.forks or entry.is_external or entry.backend in ("helper", "process"):
+        marks.append(pytest.mark.posix)
+    return marks
 
 
 def _full(count):

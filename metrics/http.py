@@ -21,13 +21,14 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from socketserver import TCPServer, ThreadingMixIn
+from socketserver import ThreadingMixIn
 from typing import Any, Protocol
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
 from coord._platform import sigpipe
+from coord._platform.sockets import bind_exclusively
 from coord.metrics.collector import GLOBAL
 from coord.metrics.pages import AsgiApp as AsgiApp
 from coord.metrics.pages import (
@@ -229,7 +230,8 @@ class Server(ThreadingMixIn, WSGIServer):
 
     def server_bind(self) -> None:
         # Bypass `WSGIServer.server_bind`, which looks up this machine's hostname in DNS.
-        TCPServer.server_bind(self)
+        bind_exclusively(self.socket, self.server_address)
+        self.server_address = self.socket.getsockname()
         self.server_name, self.server_port = self.socket.getsockname()[:2]
         self.setup_environ()
 

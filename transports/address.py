@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.paths import expand_path
+from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
 
 #: The maximum length of a Unix socket path. sockaddr_un holds 108 bytes on Linux and 104 on macOS and BSD, including
@@ -123,7 +124,7 @@ def look_up(address: Address) -> list[Target]:
     """
     if address.path:
         path = "\0" + address.path[1:] if address.path.startswith("@") else address.path
-        return [Target(address.text, socket.AF_UNIX, path)]
+        return [Target(address.text, AF_UNIX, path)]
     flags = socket.AI_NUMERICHOST if address.numeric else 0
     found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=flags)
     targets: dict[str, Target] = {}

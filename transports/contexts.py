@@ -30,7 +30,7 @@ class _SharedContext:
         with self._lock:
             if self._context is None:
                 self._context = new_context()
-                self._context.set(zmq.MAX_SOCKETS, _SOCKETS_MAX)
+                self._context.set(zmq.MAX_SOCKETS, min(_SOCKETS_MAX, int(self._context.get(zmq.SOCKET_LIMIT))))
             self._users += 1
             return self._context
 

@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
-import resource
+import sys
+
+if sys.platform != "win32":
+    import resource
 
 #: The file descriptors needed for a context and its first sockets.
 CONTEXT = 12
@@ -17,6 +21,14 @@ CONTEXT = 12
 BIND = 2
 #: The ROUTER's Unix socket is hidden while fewer than this many file descriptors are free.
 _FREE_MIN = 32
+
+
+def descriptor_limit() -> float:
+    """Return how many file descriptors this process may open. Infinity means that sockets have no such limit."""
+    if sys.platform == "win32":
+        return math.inf
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return math.inf if limit == resource.RLIM_INFINITY else limit
 
 
 def check_free_descriptors(count: int) -> None:
@@ -27,7 +39,7 @@ def check_free_descriptors(count: int) -> None:
 
 
 def _open_one() -> int:
-    return os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+    return os.open(os.devnull, os.O_RDONLY)
 
 
 def has_spare_descriptors(newest: int, share: float = 0.25) -> bool:
@@ -35,8 +47,7 @@ def has_spare_descriptors(newest: int, share: float = 0.25) -> bool:
 
     Usage is estimated from `newest`, the number of the most recently opened descriptor.
     """
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit == resource.RLIM_INFINITY or newest < limit * share
+    return newest < descriptor_limit() * share
 
 
 def descriptors_are_scarce() -> bool:
@@ -50,5 +61,5 @@ def descriptors_are_scarce() -> bool:
         return error.errno in (errno.EMFILE, errno.ENFILE)
     with contextlib.suppress(OSError):
         os.close(lowest)
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return limit != resource.RLIM_INFINITY and lowest >= limit - min(_FREE_MIN, limit // 8)
+    limit = descriptor_limit()
+    return limit < math.inf and lowest >= limit - min(_FREE_MIN, limit // 8)

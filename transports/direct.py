@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import select
 import socket
 import struct
 import sys
@@ -21,7 +20,9 @@ from contextlib import suppress
 
 from coord._platform.descriptors import owned_socket
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.polling import READABLE, WRITABLE
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.sockets import AF_UNIX
 from coord.transports import nonblocking
 from coord.transports.base import Arrival
 from coord.transports.descriptor_limit import has_spare_descriptors
@@ -67,7 +68,7 @@ class Connection:
             self._unsent += data
         elif (sent := nonblocking.send(self.socket, data)) < len(data):
             self._unsent += memoryview(data)[max(sent, 0) :]
-            self._direct.poller.watch(self.socket.fileno(), self._on_ready, select.POLLIN | select.POLLOUT)
+            self._direct.poller.watch(self.socket.fileno(), self._on_ready, READABLE | WRITABLE)
             return self._flush(self.socket)
         return True
 
@@ -274,7 +275,7 @@ def _is_inline(accepted: socket.socket) -> bool:
 
 def _dial(endpoint: str, *, named: bool) -> socket.socket | None:
     try:
-        opened = owned_socket(lambda: socket.socket(socket.AF_UNIX))
+        opened = owned_socket(lambda: socket.socket(AF_UNIX))
     except OSError as error:
         reraise_interrupt(error)
         return None
@@ -288,7 +289,7 @@ def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False)
     """
     is_fit = False
     try:
-        if has_spare_descriptors(opened.fileno()):
+        if sys.platform == "linux" and has_spare_descriptors(opened.fileno()):
             opened.setblocking(False)
             if named:
                 opened.bind("")  # the kernel assigns a name
@@ -306,6 +307,8 @@ def _set_up(opened: socket.socket, connect_to: str = "", *, named: bool = False)
 
 def user_of(connected: socket.socket) -> int:
     """Return the user id of the process at the other end."""
+    if sys.platform != "linux":
+        return _NOBODY
     found = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return int(_CREDENTIALS.unpack(found)[1])
 

@@ -13,21 +13,21 @@ oldest is shut down.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import math
+import mmap
 import os
-import resource
 import socket
 import struct
 import sys
-import termios
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 import zmq
 
 from coord._platform.descriptors import close_socket_if
+from coord._platform.sockets import borrowed, unread_bytes
+from coord.transports.descriptor_limit import descriptor_limit
 
 _EVENTS, _POLLIN = int(zmq.EVENTS), int(zmq.POLLIN)
 _EVENT = struct.Struct("=Hi")
@@ -53,7 +53,7 @@ _UNREAD_CHECKS_MAX = 4
 _POSTPONED_MAX = 10
 #: The offset of `tcpi_bytes_received` in Linux's tcp_info. On other systems, byte counts and memory use are not read.
 _COUNTED, _RECEIVED_AT = sys.platform == "linux", 128
-_PAGE = resource.getpagesize()
+_PAGE = mmap.PAGESIZE
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -126,7 +126,7 @@ class IncomingConnections:
         router.monitor(endpoint, _MONITORED)
         self._monitor.connect(endpoint)
         try:
-            self._statm = os.open("/proc/self/statm" if _COUNTED else os.devnull, os.O_RDONLY | os.O_CLOEXEC)
+            self._statm = os.open("/proc/self/statm" if _COUNTED else os.devnull, os.O_RDONLY)
             self._spare = os.dup(self._statm)
         except OSError:
             self.close()
@@ -258,8 +258,9 @@ class IncomingConnections:
 
     def _memory_used(self) -> int:
         """Return the process's resident memory in bytes, or 0 if unknown."""
-        with contextlib.suppress(OSError):
-            return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE if _COUNTED else 0
+        if sys.platform == "linux" and _COUNTED:
+            with contextlib.suppress(OSError):
+                return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE
         return 0
 
     def _check_all(self, now: float, waiting: Callable[[], bool], memory: int) -> None:
@@ -290,8 +291,8 @@ class IncomingConnections:
 
         The kernel allocates the lowest free number, so the newest descriptor shows how many are in use.
         """
-        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        while limit != resource.RLIM_INFINITY and len(self._silent) > max(0, limit - newest):
+        limit = descriptor_limit()
+        while len(self._silent) > max(0, limit - newest):
             fd = next(iter(self._silent))
             if fd in self.active.values():
                 self._connections[fd].has_sent = True
@@ -310,18 +311,9 @@ class IncomingConnections:
             if _local_address(connection) in self._local_addresses:
                 connection.shutdown(socket.SHUT_RDWR)
 
-    @contextlib.contextmanager
-    def _opened(self, fd: int) -> Iterator[socket.socket]:
-        """Yield a duplicate of the socket, which stays valid even if libzmq closes the original. May raise OSError."""
-        os.dup2(fd, self._spare, inheritable=False)
-        try:
-            opened = socket.socket(fileno=self._spare)
-            try:
-                yield opened
-            finally:
-                opened.detach()
-        finally:
-            os.dup2(self._statm, self._spare, inheritable=False)
+    def _opened(self, fd: int) -> contextlib.AbstractContextManager[socket.socket]:
+        """Lend a duplicate of the socket, which stays valid even if libzmq closes the original. May raise OSError."""
+        return borrowed(fd, self._spare, self._statm)
 
     def _bytes_read(self, fd: int, is_unix: bool) -> int:
         """Return the number of bytes that libzmq has read from a TCP connection.
@@ -333,11 +325,10 @@ class IncomingConnections:
         try:
             with self._opened(fd) as connection:
                 received = 0
-                if not is_unix:
+                if sys.platform == "linux" and not is_unix:
                     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RECEIVED_AT + 8)
                     (received,) = struct.unpack_from("=Q", info, _RECEIVED_AT)
-                (unread,) = struct.unpack("=i", fcntl.ioctl(connection, termios.FIONREAD, bytes(4)))
-                return int(abs(received - unread))
+                return abs(received - unread_bytes(connection))
         except OSError:
             return 0  # the connection has ended
 

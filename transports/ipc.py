@@ -12,6 +12,7 @@ import stat
 from coord._platform.descriptors import owned_socket
 from coord._platform.logs import Log
 from coord._platform.ownership import LOCK, keep_owner
+from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, explain_bind
 from coord.transports.probe import has_listener
@@ -36,7 +37,7 @@ class SocketFile:
         private: only this user may connect, whatever the umask is. Otherwise the group may too, if the umask allows it.
         """
         self.remove_stale()
-        listener = owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        listener = owned_socket(lambda: socket.socket(AF_UNIX, socket.SOCK_STREAM))
         try:
             listener.bind(self.path)
             made = os.lstat(self.path)
@@ -61,7 +62,7 @@ class SocketFile:
             return
         if not stat.S_ISSOCK(mode):
             raise OSError(errno.ENOTSOCK, os.strerror(errno.ENOTSOCK))
-        if has_listener(Target("", socket.AF_UNIX, self.path)):
+        if has_listener(Target("", AF_UNIX, self.path)):
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.path)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import select
 import struct
 import sys
 from collections.abc import Callable
@@ -15,6 +14,7 @@ import zmq.backend
 
 from coord._platform.descriptors import close_socket_if
 from coord._platform.logs import Log
+from coord._platform.polling import WRITABLE
 from coord.transports import nonblocking
 from coord.transports.address import Address, Target
 from coord.transports.base import DENIED, DOWN, GONE, INTERRUPTED, PAUSED, UP, PeerEvent
@@ -455,7 +455,7 @@ class Link:
         self._probes_left -= 1
         probe = self._probe = Probe(self._target)
         if probe.verdict is PENDING:
-            self._services.poller.watch(probe.fileno(), self._read_probe, select.POLLOUT)
+            self._services.poller.watch(probe.fileno(), self._read_probe, WRITABLE)
             self._probe_at = self._services.clock() + PROBE_TIMEOUT
         else:
             self._settle_probe()

@@ -16,6 +16,7 @@ import zmq
 
 from coord._platform.descriptors import owned_socket
 from coord._platform.logs import Log
+from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, bind_endpoint, explain_bind
 from coord.transports.descriptor_limit import descriptors_are_scarce
@@ -86,7 +87,7 @@ class _DirectListener(_ListeningSocket):
         with suppress(OSError):
             if self._file is None:
                 if self.socket is None:
-                    self.use(socket.create_server(self._name, family=socket.AF_UNIX))
+                    self.use(socket.create_server(self._name, family=AF_UNIX))
             elif self.socket is None or not self._file.exists():
                 self.use(self._file.listen(private=True))
 

@@ -12,11 +12,11 @@ descriptors sends no greeting and appears paused, so the result is only a hint.
 from __future__ import annotations
 
 import math
-import select
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from coord._platform.polling import WRITABLE
 from coord.transports.address import Target
 from coord.transports.base import PROCESS_PAUSED, UNREACHABLE
 from coord.transports.poller import Poller
@@ -106,7 +106,7 @@ class PauseCheck:
             return
         connection = _CheckConnection(greeting, now)
         self._connections.append(connection)
-        self._poller.watch(greeting.fileno(), partial(self._on_connect_result, connection), select.POLLOUT)
+        self._poller.watch(greeting.fileno(), partial(self._on_connect_result, connection), WRITABLE)
         self._plan(now)
 
     def _on_connect_result(self, connection: _CheckConnection) -> None:

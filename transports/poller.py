@@ -1,6 +1,6 @@
 """A low-overhead poller that sleeps until a file descriptor is ready or another thread wakes it.
 
-It uses epoll, or else `poll(2)`, on file descriptors, including those of libzmq. This costs a fifth as much as
+It uses epoll, or else `new_poll`, on file descriptors, including those of libzmq. This costs a fifth as much as
 `zmq_poll` on sockets. However, libzmq's descriptors are edge-triggered, so each handler must drain its socket before
 the next sleep.
 """
@@ -11,11 +11,14 @@ import contextlib
 import math
 import os
 import select
+import socket
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from coord._platform.green_threads import is_gevent_patched
+from coord._platform.polling import CAN_POLL_PIPES, READABLE, new_poll
 from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)
@@ -33,14 +36,18 @@ class Poller:
 
     def __init__(self) -> None:
         # gevent switches to other greenlets in `poll(2)`, but not in epoll.
-        self._has_epoll = hasattr(select, "epoll") and not is_gevent_patched()
-        self._poll: Any = select.epoll() if self._has_epoll else select.poll()
+        self._has_epoll = sys.platform == "linux" and hasattr(select, "epoll") and not is_gevent_patched()
+        self._poll: Any
+        if sys.platform == "linux" and self._has_epoll:
+            self._poll = select.epoll()
+        else:
+            self._poll = new_poll()
         self._handlers: dict[int, Callable[[], None]] = {}
         self._parked = False
         self._woken = False
         try:
-            self._ends: _Ends | None = _Ends()
-            if self._has_epoll and self._ends.read_fd == self._ends.write_fd:
+            self._ends: _Ends | _SocketEnds | None = _Ends() if CAN_POLL_PIPES else _SocketEnds()
+            if sys.platform == "linux" and self._has_epoll and self._ends.read_fd == self._ends.write_fd:
                 # Each write to an eventfd is an edge, and it never fills up, so it need not be read.
                 self._poll.register(self._ends.read_fd, select.EPOLLIN | select.EPOLLET)
             else:
@@ -49,7 +56,7 @@ class Poller:
             self.close()  # a traceback may keep this object alive
             raise
 
-    def watch(self, fd: int, handler: Callable[[], None], events: int = select.POLLIN) -> None:
+    def watch(self, fd: int, handler: Callable[[], None], events: int = READABLE) -> None:
         """Call `handler` from `poll` whenever `fd` is ready. Replaces any earlier handler for `fd`."""
         (self._poll.modify if fd in self._handlers else self._poll.register)(fd, events)
         self._handlers[fd] = handler
@@ -100,7 +107,7 @@ class Poller:
     def _write(self) -> None:
         ends = self._ends
         if ends is not None:
-            nonblocking.write(ends.write_fd, _ONE)  # if it is full, the sleeper cannot miss it
+            ends.write(_ONE)  # if it is full, the sleeper cannot miss it
 
     def close(self) -> None:
         """Release the file descriptors. Idempotent."""
@@ -120,7 +127,7 @@ class Poller:
     def _drain_wakeups(self) -> None:
         if self._ends is not None:
             with contextlib.suppress(BlockingIOError):
-                os.read(self._ends.read_fd, 4096)
+                self._ends.read(4096)
 
 
 class _Ends:
@@ -135,6 +142,8 @@ class _Ends:
 
     def __init__(self) -> None:
         self.read_fd, self.write_fd = _open_wake_fds()
+        self.read = partial(os.read, self.read_fd)
+        self.write = partial(nonblocking.write, self.write_fd)
 
     def close(self) -> None:
         fds, self.read_fd, self.write_fd = {self.read_fd, self.write_fd}, -1, -1
@@ -144,14 +153,38 @@ class _Ends:
     __del__ = close
 
 
+class _SocketEnds:
+    """Like `_Ends`, for a system that can poll only sockets."""
+
+    _pair: tuple[socket.socket, ...] = ()
+
+    def __init__(self) -> None:
+        reader, writer = self._pair = socket.socketpair()
+        reader.setblocking(False)
+        writer.setblocking(False)
+        if writer.family in (socket.AF_INET, socket.AF_INET6):
+            writer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.read_fd = reader.fileno()
+        self.write_fd = writer.fileno()
+        self.read = reader.recv
+        self.write = partial(nonblocking.send, writer)
+
+    def close(self) -> None:
+        for end in self._pair:
+            end.close()
+
+    __del__ = close
+
+
 def wait_readable(descriptors: Sequence[int], seconds: float) -> list[int]:
     """Wait up to `seconds`, which may be infinite, and return the descriptors that are readable or at EOF.
 
-    This is for threads without a poller. `select.select` cannot handle descriptors numbered 1024 or higher.
+    This is for threads without a poller. `select.select` cannot handle descriptors numbered 1024 or higher. On
+    Windows, the descriptors must be sockets.
     """
-    poll = select.poll()
+    poll = new_poll()
     for descriptor in descriptors:
-        poll.register(descriptor, select.POLLIN)
+        poll.register(descriptor, READABLE)
     # Round up, to avoid repeated wake-ups just before the deadline.
     timeout = None if seconds == math.inf else max(0, math.ceil(min(seconds, 1e6) * 1000))
     return [descriptor for descriptor, _ in poll.poll(timeout)]
@@ -162,6 +195,7 @@ def _open_wake_fds() -> tuple[int, int]:
     if sys.platform == "linux" and hasattr(os, "eventfd"):
         fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         return fd, fd
+    assert sys.platform != "win32"
     read_fd, write_fd = os.pipe()
     os.set_blocking(read_fd, False)
     os.set_blocking(write_fd, False)

@@ -12,6 +12,7 @@ import socket
 
 from coord._platform.descriptors import owned_socket
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.sockets import AF_UNIX, CONNECTING
 from coord.transports.address import Target
 
 #: The result is not known yet.
@@ -65,7 +66,7 @@ class Probe(_ConnectAttempt):
 
     def __init__(self, target: Target) -> None:
         super().__init__(target)
-        self.verdict = PENDING if self._code == errno.EINPROGRESS else _verdict_for(self._code)
+        self.verdict = PENDING if self._code == CONNECTING else _verdict_for(self._code)
         if self.verdict is not PENDING:
             self.close()
 
@@ -83,7 +84,7 @@ class Greeting(_ConnectAttempt):
     @property
     def is_connecting(self) -> bool:
         """Whether the connection is established or in progress."""
-        return self.is_open and self._code in (0, errno.EINPROGRESS)
+        return self.is_open and self._code in (0, CONNECTING)
 
     def send_hello(self) -> bool:
         """Send the first bytes of a ZMTP greeting, and return False if the connection failed.
@@ -118,8 +119,8 @@ class Greeting(_ConnectAttempt):
 
 def has_listener(target: Target) -> bool:
     """Return whether a process is listening on a Unix socket. Does not block."""
-    assert target.family == socket.AF_UNIX
-    with owned_socket(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)) as dialler:
+    assert target.family == AF_UNIX
+    with owned_socket(lambda: socket.socket(AF_UNIX, socket.SOCK_STREAM)) as dialler:
         dialler.setblocking(False)
         return dialler.connect_ex(target.sockaddr) in (0, errno.EAGAIN)
 

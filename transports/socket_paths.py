@@ -10,6 +10,7 @@ import socket
 import stat
 
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
@@ -72,7 +73,7 @@ def _supports_sockets(directory: str) -> bool:
     if not _fits(path):
         return True
     try:
-        with socket.socket(socket.AF_UNIX) as probe:
+        with socket.socket(AF_UNIX) as probe:
             probe.bind(path)
         os.unlink(path)
     except OSError as error:

@@ -113,7 +113,7 @@ def _lowest_free(count: int) -> list[int]:
     numbers = []
     with suppress(OSError), ExitStack() as opened:
         for _ in range(count):
-            numbers.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+            numbers.append(os.open(os.devnull, os.O_RDONLY))
             opened.callback(os.close, numbers[-1])
         return numbers
     return []

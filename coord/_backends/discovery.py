@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import ipaddress
 import os
 import socket
@@ -24,6 +23,9 @@ from coord._platform.ownership import keep_owner
 from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
+
+if sys.platform == "linux":
+    import fcntl
 
 #: The file with the default name. Its prefix makes `open_directory` accept it in a directory without an identity.
 NAME_FILE = f"{IDENTITY}.name"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import os
-import resource
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -279,7 +278,6 @@ def warn_about_listener(name: str, bind: str, dialled: str, clients: int, *, ins
     members dial, and `clients` is the maximum number of clients."""
     if insecure:  # logged at every start, and shown by a gauge
         _log.warning("%s: insecure: anyone who can connect to %s can read and write all data", name, bind)
-    _check_descriptors(name, clients)
     _check_dialled(name, bind, dialled)
     port = parse_bind(bind).port
     if is_ephemeral_port(port):
@@ -321,18 +319,6 @@ def _check_dialled(name: str, bind: str, dialled: str) -> None:
             "%s: this member listens on %s, but peers lists it at %s. Correct one of the addresses, or pass "
             "advertise=%r if that address is forwarded to this member.",
             *(name, bind, dialled, dialled),
-        )
-
-
-def _check_descriptors(name: str, clients: int) -> None:
-    """Warn if the process's file descriptor limit is too low for the given number of clients."""
-    allowed = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    needed = clients + DESCRIPTORS
-    if allowed != resource.RLIM_INFINITY and allowed < needed:
-        _log.warning(
-            "%s: this process can open %d file descriptors, but max_clients=%d needs %d. The member may stop if it "
-            "runs out. Raise the limit (ulimit -n %d, or LimitNOFILE=%d in a systemd unit), or set max_clients=%d.",
-            *(name, allowed, clients, needed, needed, needed, max(0, allowed - DESCRIPTORS)),
         )
 
 

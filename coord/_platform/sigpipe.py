@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import signal
 import socket
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -20,6 +21,9 @@ def blocked() -> Iterator[None]:
 
     Keep the block short, because threads and processes that it starts inherit the signal mask.
     """
+    if sys.platform == "win32":  # there is no such signal
+        yield
+        return
     if signal.SIGPIPE in signal.pthread_sigmask(signal.SIG_BLOCK, ()):
         yield
         return

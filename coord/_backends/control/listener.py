@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
+from coord._platform.sockets import listen_on_port
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, look_up, parse_bind
 from coord.transports.ipc import PathClaim
@@ -85,7 +86,7 @@ class Listener:
 def _listen_on_port(address: Address) -> socket.socket:
     target = target_of(address)
     try:
-        return socket.create_server(target.sockaddr, family=target.family)
+        return listen_on_port(target.family, target.sockaddr)
     except OSError as error:
         raise ConfigurationError(
             f"control: cannot listen on {address.text}: {error.strerror or error}. Pass another address to --control."

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-import select
+import socket
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -17,6 +17,8 @@ from coord._backends.postgres.installation import SchemaIncomplete, SchemaMissin
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read
 from coord._backends.postgres.login import Login, describe, log_in
 from coord._platform.logs import Log
+from coord._platform.polling import READABLE, WRITABLE
+from coord._platform.sockets import duplicate
 from coord.errors import CoordError, Unavailable
 from coord.transports.poller import Poller
 
@@ -85,7 +87,7 @@ class Connection:
         self.refusal, self.server = None, f"{login.connection.info.host}:{login.connection.info.port}"
         self.is_schema_missing = False
         try:
-            self._fd = os.dup(login.connection.pgconn.socket)
+            self._fd = duplicate(login.connection.pgconn.socket)
         except OSError as error:
             self.drop(str(error))
         else:
@@ -116,7 +118,7 @@ class Connection:
         self._is_writing = False
         if self._fd >= 0:
             self._poller.forget(self._fd)
-            os.close(self._fd)
+            socket.close(self._fd)
             self._fd = -1
         if dialed is not None:
             dialed.connection.close()
@@ -124,7 +126,7 @@ class Connection:
     def _flush(self, dialed: Dialed) -> None:
         if (is_writing := bool(dialed.connection.pgconn.flush())) != self._is_writing:
             self._is_writing = is_writing
-            self._poller.watch(self._fd, self._on_ready, select.POLLIN | (select.POLLOUT if is_writing else 0))
+            self._poller.watch(self._fd, self._on_ready, READABLE | (WRITABLE if is_writing else 0))
 
     def _on_ready(self) -> None:
         assert self._open is not None, "not connected"

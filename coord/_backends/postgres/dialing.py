@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-import select
 import socket
 import time
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ from psycopg.conninfo import make_conninfo
 
 from coord._backends.postgres.results import Results
 from coord._backends.postgres.sql import Result, within
+from coord._platform.polling import READABLE, WRITABLE, new_poll
 
 
 def each_server(parameters: dict[str, str]) -> Iterator[dict[str, str]]:
@@ -56,7 +56,7 @@ class Dialed:
             while status != pq.PollingStatus.OK:
                 if raw.status == pq.ConnStatus.BAD:
                     raise psycopg.OperationalError(raw.error_message.decode(errors="replace"))
-                self._await(select.POLLIN if status == pq.PollingStatus.READING else select.POLLOUT)
+                self._await(READABLE if status == pq.PollingStatus.READING else WRITABLE)
                 status = raw.connect_poll()
             raw.nonblocking = 1
         except BaseException:
@@ -93,16 +93,16 @@ class Dialed:
     def _await_rows(self) -> list[Result]:
         raw = self._raw
         while raw.flush():
-            self._await(select.POLLIN | select.POLLOUT)
+            self._await(READABLE | WRITABLE)
             raw.consume_input()
         while not self.results.collect():
-            self._await(select.POLLIN)
+            self._await(READABLE)
             raw.consume_input()
         return self.results.rows
 
     def is_notified_within(self, seconds: float) -> bool:
         deadline = time.monotonic() + seconds
-        while self._is_ready(select.POLLIN, deadline - time.monotonic()):
+        while self._is_ready(READABLE, deadline - time.monotonic()):
             self._raw.consume_input()
             if self._raw.notifies():
                 return True
@@ -118,7 +118,7 @@ class Dialed:
             raise psycopg.OperationalError(f"{self._raw.host.decode()} did not respond within {self.seconds:g} s")
 
     def _is_ready(self, events: int, seconds: float) -> bool:
-        poll = select.poll()
+        poll = new_poll()
         poll.register(self._raw.socket, events)
         is_ready = bool(poll.poll(math.ceil(max(0.0, seconds) * 1000)))
         if os.getpid() != self._pid:  # unlike a thread, a greenlet continues in a forked child

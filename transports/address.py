@@ -16,12 +16,15 @@ from typing import Any, NamedTuple
 
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.paths import expand_path
-from coord._platform.sockets import AF_UNIX
-from coord.errors import ConfigurationError
+from coord._platform.sockets import AF_UNIX, HAS_UNIX_SOCKETS
+from coord.errors import ConfigurationError, Unsupported
+from coord.transports.port_file import HOST, Port, read_port
 
 #: The maximum length of a Unix socket path. sockaddr_un holds 108 bytes on Linux and 104 on macOS and BSD, including
 #: the terminating zero.
 IPC_PATH_BYTES_MAX = 107 if sys.platform == "linux" else 103
+#: Whether an ipc path names a port file instead of a Unix socket. See `coord.transports.port_file`.
+USES_PORT_FILES = not HAS_UNIX_SOCKETS
 #: The maximum length of a DNS name.
 HOST_BYTES_MAX = 253
 _EXAMPLE = "For example, use tcp://10.0.0.1:7400 or ipc:///run/app/coord.sock"
@@ -29,13 +32,17 @@ _TCP = re.compile(r"tcp://(?:\[(?P<v6>[^\[\]\s/]+)\]|(?P<host>[^:\[\]\s/]+)):(?P
 
 
 class Address(NamedTuple):
-    """A validated address, which is either a host and port or the path of a Unix socket."""
+    """A validated address, which is either a host and port or the path of a local socket."""
 
     text: str
     host: str = ""
     port: int = 0
     #: The path of an ipc address, else empty. Linux's abstract names begin with "@".
     path: str = ""
+
+    @property
+    def is_port_file(self) -> bool:
+        return USES_PORT_FILES and bool(self.path)
 
     @property
     def numeric(self) -> bool:
@@ -46,9 +53,9 @@ class Address(NamedTuple):
     def fixed(self) -> bool:
         """Whether the address always resolves to the same target.
 
-        False for a scoped IPv6 address, which depends on a network interface being present.
+        False for a port file, and for a scoped IPv6 address, which depends on a network interface being present.
         """
-        return self.numeric and "%" not in self.host
+        return self.numeric and "%" not in self.host and not self.is_port_file
 
 
 class Target(NamedTuple):
@@ -59,6 +66,8 @@ class Target(NamedTuple):
     family: socket.AddressFamily
     #: The address in the format of `socket.connect`.
     sockaddr: Any
+    #: The port file that named this target. Both ends of a connection must prove that they have its key.
+    port_file: Port | None = None
 
     @property
     def needs_ipv6(self) -> bool:
@@ -120,8 +129,12 @@ def has_same_port_or_path(dialled: str, bind: str) -> bool:
 def look_up(address: Address) -> list[Target]:
     """Resolve `address` to its targets, IPv4 first, in the order that libzmq would try them.
 
-    This may block unless `address.numeric` is true. Raise OSError (socket.gaierror) if the name does not resolve.
+    This may block unless `address.numeric` is true. Raise OSError (socket.gaierror) if the name does not resolve,
+    or if no process listens at a port file.
     """
+    if address.is_port_file:
+        port = read_port(address.path)
+        return [Target(endpoint_of(HOST, port.number), socket.AF_INET, (HOST, port.number), port)]
     if address.path:
         path = "\0" + address.path[1:] if address.path.startswith("@") else address.path
         return [Target(address.text, AF_UNIX, path)]
@@ -230,7 +243,9 @@ def _parse_ipc(text: str, field: str) -> Address:
         raise ConfigurationError(f"{field}: {text!r} has no path. {_EXAMPLE}")
     path = expand_path(path)
     length = len(os.fsencode(path))
-    if length > IPC_PATH_BYTES_MAX:
+    if USES_PORT_FILES and path.startswith("@"):
+        raise Unsupported(f"{field}: {text!r} is an abstract socket, which this system lacks. Use a file path.")
+    if length > IPC_PATH_BYTES_MAX and not USES_PORT_FILES:
         raise ConfigurationError(
             f"{field}: the path in {text!r} has {length} bytes, but the system limit is {IPC_PATH_BYTES_MAX}. "
             "Use a shorter path, for example ipc:///run/app/coord.sock"

@@ -73,6 +73,26 @@ def public_of(secret: bytes) -> bytes:
     return z85.decode(zmq.curve_public(z85.encode(secret)))
 
 
+class SharedKey:
+    """Implements `Keyring` for the key in a port file, which both ends use. It does not restrict sender names."""
+
+    def __init__(self, secret: bytes) -> None:
+        self.secret = secret
+        self.public = public_of(secret)
+
+    def refresh(self) -> None:
+        """Do nothing, because the key lasts as long as its listener."""
+
+    def of_member(self, name: str | None) -> list[bytes]:
+        return [self.public]
+
+    def admits(self, public: bytes) -> bool:
+        return public == self.public
+
+    def may_speak_as(self, public: bytes, name: str) -> bool:
+        return self.admits(public)
+
+
 class Authenticator:
     """Authenticates and encrypts a transport's connections, and verifies the sender of each frame.
 
@@ -88,6 +108,10 @@ class Authenticator:
         self._dropped = dropped
         self._keys_due = -math.inf
         self._zap_handler: ZapHandler | None = None
+
+    def for_port_file(self, key: bytes) -> Authenticator:
+        """Return an authenticator that uses and trusts only the key of a port file."""
+        return Authenticator(SharedKey(key), self._name_of, self._dropped)
 
     def secure_router(
         self,

@@ -58,7 +58,7 @@ class Dialer(ZeroMQTransport):
         dealer = super()._make_dealer(peer, target, key)
         # Set no limit, for the same reason as in `Router`. A member sends a client only what the client requested.
         dealer.setsockopt(zmq.RCVHWM, 0)
-        dealer.setsockopt(zmq.MAXMSGSIZE, self._auth.frame_limit(self._max_frame_bytes))
+        dealer.setsockopt(zmq.MAXMSGSIZE, self._auth_for(target, key).frame_limit(self._max_frame_bytes))
         return dealer
 
     def _mark_readable(self, link: Link) -> None:

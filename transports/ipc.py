@@ -1,20 +1,23 @@
-"""Manages Unix socket files and locks their paths, so that two processes never listen on the same path."""
+"""Local sockets: Unix sockets, or port files on Windows. A lock keeps two processes from listening on one path."""
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import socket
 import stat
 
-from coord._platform.descriptors import owned_socket
+from coord._platform import files
+from coord._platform.descriptors import Descriptors, owned_socket
+from coord._platform.file_locks import lock
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.ownership import LOCK, keep_owner
-from coord._platform.sockets import AF_UNIX
+from coord._platform.sockets import AF_UNIX, listen_on_port
 from coord.errors import ConfigurationError
-from coord.transports.address import Address, Target, explain_bind
+from coord.transports.address import Address, Target, explain_bind, look_up
+from coord.transports.port_file import HOST, NOT_LISTENING, Port, new_key, read_port
 from coord.transports.probe import has_listener
 from coord.transports.socket_paths import restore_directory
 
@@ -54,6 +57,10 @@ class SocketFile:
             raise
         return listener
 
+    def restore(self, *, private: bool) -> socket.socket | None:
+        """Recreate a lost file. Return the new listening socket, or None if the old one remains in use."""
+        return self.listen(private=private)
+
     def remove_stale(self) -> None:
         """Remove a socket that a killed process left behind. Raises OSError if anything else is at the path."""
         try:
@@ -85,6 +92,69 @@ class SocketFile:
         self._identity = None
 
 
+class PortFile(SocketFile):
+    """Manages the file of a listening loopback port. It is always private. The listener must require `key`."""
+
+    def __init__(self, path: str, key: bytes) -> None:
+        super().__init__(path)
+        self._port = Port(path, 0, key)
+        self._descriptors = Descriptors()
+        self._fd = -1
+
+    def listen(self, *, private: bool) -> socket.socket:
+        listener = owned_socket(lambda: listen_on_port(socket.AF_INET, (HOST, 0)))
+        try:
+            self._port = self._port._replace(number=listener.getsockname()[1])
+            self.restore(private=private)
+        except BaseException:
+            listener.close()
+            self.remove()
+            raise
+        return listener
+
+    def restore(self, *, private: bool) -> None:
+        self.remove()
+        self.remove_stale()
+        # Readers must find the file complete and locked. An existing file would keep its permissions.
+        temporary = f"{self.path}.{os.urandom(4).hex()}"
+        self._fd = self._descriptors.open(temporary, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+        try:
+            if not files.is_private(self._fd):
+                raise PermissionError(errno.EACCES, "its file system cannot keep a key from other users")
+            lock(self._fd)
+            files.write_all(self._fd, [self._port.encode()], 0)
+            files.replace(temporary, self.path)
+        except BaseException:
+            files.remove(temporary)
+            raise
+        self._identity = _identify(self.path)
+
+    def remove_stale(self) -> None:
+        """Only check the path, because `restore` replaces a stale file."""
+        with contextlib.suppress(*NOT_LISTENING):
+            read_port(self.path)
+            raise OSError(errno.EADDRINUSE, "Address already in use")
+
+    def remove(self) -> None:
+        super().remove()
+        self._descriptors.close(self._fd)
+
+
+def key_for(address: Address | None) -> bytes:
+    """Return a new key for listening at `address`, or b"" if it is not a port file."""
+    return new_key() if address is not None and address.is_port_file else b""
+
+
+def is_listening(address: Address) -> bool:
+    """Return whether a process listens at an ipc address. Does not wait for that process."""
+    try:
+        target = look_up(address)[0]
+    except OSError as error:
+        reraise_interrupt(error)
+        return False
+    return target.port_file is not None or has_listener(target)
+
+
 class PathClaim:
     """Reserves a socket path for this process by locking the file `<path>.lock` until `release` is called.
 
@@ -92,10 +162,13 @@ class PathClaim:
     or if this process may not write to the directory.
     """
 
-    def __init__(self, address: Address, field: str, *, private: bool) -> None:
-        """Claim the path. `field` is the setting to name in error messages. See `SocketFile.listen` for `private`."""
+    def __init__(self, address: Address, field: str, *, private: bool, key: bytes) -> None:
+        """Claim the path. `field` is the setting to name in error messages. See `SocketFile.listen` for `private`.
+
+        key: the result of `key_for`. Unless it is empty, the caller must authenticate every connection.
+        """
         self._address, self._field, self._private = address, field, private
-        self._file = SocketFile(address.path)
+        self._file = PortFile(address.path, key) if address.is_port_file else SocketFile(address.path)
         self._lock_path = f"{address.path}.lock"
         #: Where the socket is while it is hidden.
         self._hidden_path = f"{address.path}.away"
@@ -141,7 +214,7 @@ class PathClaim:
             if _identify(self._lock_path) != self._lock_identity:
                 self._take_lock()
             if closed or not self._file.exists():
-                listener = self._file.listen(private=self._private)
+                listener = self._file.restore(private=self._private)
         except OSError as error:
             self._failure = _explain(self._address, self._field, error)
             if self.held:
@@ -181,10 +254,10 @@ class PathClaim:
     def _take_lock(self) -> None:
         restore_directory(self._lock_path)
         while True:
-            fd = os.open(self._lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+            fd = files.open_file(self._lock_path, os.O_RDWR | os.O_CREAT | files.NO_FOLLOW)
             try:
                 keep_owner(self._lock_path, fd)
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                lock(fd)
                 held = os.fstat(fd)
                 # The process that held the lock before may have removed the file after we opened it. Then we have
                 # locked a file that no other process can find.
@@ -217,7 +290,7 @@ def _identify(path: str) -> tuple[int, int] | None:
 
 
 def _explain(address: Address, field: str, error: OSError) -> str:
-    if error.errno in (errno.EWOULDBLOCK, errno.EADDRINUSE):
+    if error.errno in (errno.EAGAIN, errno.EADDRINUSE):
         return (
             f"{field}: another process listens on {address.text}. Stop that process, or choose another path, "
             "for example ipc:///run/app/coord-2.sock"

@@ -60,6 +60,8 @@ DIAL_PAUSE, DIAL_PAUSE_MAX = 0.01, 1.0
 #: How long a peer with a name stays unconnected before a new lookup; doubled each time up to RESOLVE_PAUSE_MAX.
 RESOLVE_PAUSE = 0.25
 RESOLVE_PAUSE_MAX = 5.0
+#: A port file is read after this share of those delays, because it changes with every restart and is cheap to read.
+_PORT_FILE_SHARE = 0.1
 
 
 class Services(NamedTuple):
@@ -160,7 +162,11 @@ class Link:
         if self.up:
             return
         if not targets:
-            # Keep the previous target, so that a DNS outage does not break a working address.
+            # Keep the previous target, so that a DNS outage does not break a working address. A stale port file's port
+            # may belong to another program by now.
+            if self.address.is_port_file:
+                self._close_sockets()
+                self._dial_at = math.inf
             return
         self.resolved = True
         following = targets[0]
@@ -379,7 +385,7 @@ class Link:
         has_keys = mechanism == b"CURVE"
         if mechanism and (has_keys or self.key):
             self._dial_at = math.inf
-            if has_keys and self.key:
+            if (has_keys and self.key) or self.address.is_port_file:
                 self._report_failure(INTERRUPTED, _HANDSHAKE_INTERRUPTED)
             else:
                 self._report_failure(DENIED, _KEYS_AT_ONE_END)
@@ -441,7 +447,8 @@ class Link:
     def _schedule_lookup(self, *, always: bool = False) -> None:
         """Schedule another DNS lookup in case the peer stays disconnected. A fixed address needs no further lookup."""
         if always or (not self.up and not self.address.fixed):
-            self._resolve_at = self._services.clock() + self._resolve_pause
+            share = _PORT_FILE_SHARE if self.address.is_port_file else 1.0
+            self._resolve_at = self._services.clock() + self._resolve_pause * share
             self._resolve_pause = min(2 * self._resolve_pause, RESOLVE_PAUSE_MAX)
         else:
             self._resolve_at = math.inf

@@ -6,6 +6,7 @@ Socket files can disappear while a member runs, because tmp cleaners delete them
 
 from __future__ import annotations
 
+import errno
 import math
 import socket
 from collections.abc import Callable
@@ -18,18 +19,21 @@ from coord._platform.descriptors import owned_socket
 from coord._platform.logs import Log
 from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
-from coord.transports.address import Address, bind_endpoint, explain_bind
+from coord.transports.address import Address, bind_endpoint, endpoint_of, explain_bind
 from coord.transports.descriptor_limit import descriptors_are_scarce
 from coord.transports.direct import Direct, direct_address
 from coord.transports.ipc import PathClaim, SocketFile
 from coord.transports.poller import Poller
 from coord.transports.router import Router
+from coord.transports.worker_port import WorkerPort
 from coord.transports.zmtp import ZmtpConnection
 
 _log = Log("coord.net")
 
 #: Seconds between two checks of how many file descriptors are left.
 _CHECK_SECONDS = 0.5
+#: On Windows, libzmq uses the C library's error numbers, and Python uses Winsock's.
+_SYSTEM_ERRORS: dict[int | None, int] = {zmq.EADDRINUSE: errno.EADDRINUSE, zmq.EADDRNOTAVAIL: errno.EADDRNOTAVAIL}
 
 
 class _ListeningSocket:
@@ -39,11 +43,14 @@ class _ListeningSocket:
         self._poller, self._accepted = poller, accepted
         #: None while it does not listen.
         self.socket: socket.socket | None = None
+        #: It stopped listening because `accept` failed.
+        self.has_failed = False
 
     def use(self, listener: socket.socket) -> None:
         """Listen on this socket instead of the previous one."""
         self.close()
         self.socket = listener
+        self.has_failed = False
         listener.setblocking(False)
         self._poller.watch(listener.fileno(), partial(self._accept, listener))
 
@@ -55,6 +62,7 @@ class _ListeningSocket:
         except OSError as error:
             # Closing tells the waiting peers to try again, and keeps the loop from spinning until `rebind`.
             _log.warning("Cannot accept connections from this host: %s. Retrying.", error)
+            self.has_failed = True
             self.close()
             return
         self._accepted(connected)
@@ -111,32 +119,42 @@ class Listeners:
 
     def attach(self, address: Address) -> str:
         """Listen for the workers of this host, and return the address that they dial. Raises ConfigurationError."""
-        claim = self._attach_claim = PathClaim(address, "attach", private=True)
+        claim = self._attach_claim = PathClaim(address, "attach", private=True, key=b"")
         self._workers.use(claim.listen())
         endpoint = bind_endpoint(address)[0]
         self._listen_direct(endpoint, claim, workers=True)
         return endpoint
 
-    def bind(self, address: Address, router: Router, *, direct: bool) -> str:
+    def attach_port(self, address: Address, port: WorkerPort, key: bytes) -> str:
+        """Like `attach`, for a port file. `port` accepts the connections, and requires `key`."""
+        claim = self._attach_claim = PathClaim(address, "attach", private=True, key=key)
+        port.use(claim.listen())
+        return address.text
+
+    def bind(self, address: Address, router: Router, *, direct: bool, key: bytes) -> str:
         """Make the ROUTER listen, and return the address that peers dial. Raises ConfigurationError.
 
         direct: also accept direct connections, which are not encrypted.
+        key: see `PathClaim`.
         """
         self._router = router
         endpoint, ipv6 = bind_endpoint(address)
         claim = None
         if address.path and not address.path.startswith("@"):
             # Create the socket here, because libzmq would make it world-writable if the umask is 0.
-            claim = self._bind_claim = PathClaim(address, "bind", private=False)
+            claim = self._bind_claim = PathClaim(address, "bind", private=False, key=key)
         if direct and (address.path or address.port):
             # First, because a peer dials it only once, right after libzmq has accepted its connection.
             self._listen_direct(endpoint, claim, workers=False)
         try:
-            bound = router.bind(endpoint, ipv6=ipv6, listener=claim.listen() if claim else None)
+            listener = claim.listen() if claim else None
+            if listener is not None and address.is_port_file:
+                router.bind(endpoint_of(*listener.getsockname()), listener=listener)
+                return endpoint
+            bound = router.bind(endpoint, ipv6=ipv6, listener=listener)
         except (OSError, zmq.ZMQError) as error:
-            raise ConfigurationError(
-                explain_bind(address, "bind", error.errno, error.strerror or str(error))
-            ) from error
+            number = _SYSTEM_ERRORS.get(error.errno, error.errno)
+            raise ConfigurationError(explain_bind(address, "bind", number, error.strerror or str(error))) from error
         if direct and not (address.path or address.port):
             self._listen_direct(bound, None, workers=False)
         return bound
@@ -150,7 +168,7 @@ class Listeners:
     def rebind(self) -> None:
         """See `Transport.rebind`."""
         attach, bind = self._attach_claim, self._bind_claim
-        if attach is not None and (listener := attach.renew(closed=self._workers.socket is None)):
+        if attach is not None and (listener := attach.renew(closed=self._workers.has_failed)):
             self._workers.use(listener)
         replacement = bind.renew() if bind is not None else None
         for claim, acceptor in self._direct_listeners.items():
@@ -163,7 +181,7 @@ class Listeners:
     def problem(self) -> str:
         """See `Transport.why_not_listening`."""
         reasons = [claim.problem for claim in (self._attach_claim, self._bind_claim) if claim is not None]
-        if self._attach_claim is not None and self._workers.socket is None:
+        if self._workers.has_failed:
             reasons.append("attach: accepting a connection failed")
         return next(filter(None, reasons), "")
 

@@ -106,8 +106,10 @@ class Poller:
 
     def _write(self) -> None:
         ends = self._ends
-        if ends is not None:
-            ends.write(_ONE)  # if it is full, the sleeper cannot miss it
+        if type(ends) is _SocketEnds:
+            ends.write(_ONE)
+        elif ends is not None:
+            nonblocking.write(ends.write_fd, _ONE)  # if it is full, the sleeper cannot miss it
 
     def close(self) -> None:
         """Release the file descriptors. Idempotent."""
@@ -143,7 +145,6 @@ class _Ends:
     def __init__(self) -> None:
         self.read_fd, self.write_fd = _open_wake_fds()
         self.read = partial(os.read, self.read_fd)
-        self.write = partial(nonblocking.write, self.write_fd)
 
     def close(self) -> None:
         fds, self.read_fd, self.write_fd = {self.read_fd, self.write_fd}, -1, -1

@@ -67,6 +67,9 @@ class Probe(_ConnectAttempt):
     def __init__(self, target: Target) -> None:
         super().__init__(target)
         self.verdict = PENDING if self._code == CONNECTING else _verdict_for(self._code)
+        if target.port_file is not None:
+            # Another program may have the port by now, and Windows takes seconds to report a refusal.
+            self.verdict = REFUSED if target.port_file.is_stale() else NO_EVIDENCE
         if self.verdict is not PENDING:
             self.close()
 

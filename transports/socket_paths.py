@@ -8,10 +8,12 @@ import hashlib
 import os
 import socket
 import stat
+import sys
 
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
+from coord.transports import address
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
 #: The per-user directory. Its path is fixed, so that all of the user's processes find it in any environment.
@@ -28,7 +30,7 @@ def socket_path(directory: str, name: str) -> str:
     Every process of this user gets the same path. Raise ConfigurationError if there is no usable location.
     """
     wanted = os.path.join(directory, name)
-    if _fits(wanted) and (_is_socket(wanted) or _supports_sockets(directory)):
+    if address.USES_PORT_FILES or (_fits(wanted) and (_is_socket(wanted) or _supports_sockets(directory))):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
 
@@ -39,10 +41,17 @@ def find_socket(directory: str, name: str) -> str:
     Unlike `socket_path`, this function creates no file in `directory`.
     """
     wanted = os.path.join(directory, name)
-    outside = f"{_USER_DIRECTORY.format(uid=os.getuid())}/{_outside_name(directory, name)}"
+    if address.USES_PORT_FILES:
+        return wanted
+    outside = f"{_USER_DIRECTORY.format(uid=_user())}/{_outside_name(directory, name)}"
     if _fits(wanted) and (_is_socket(wanted) or not _is_socket(outside)):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
+
+
+def _user() -> int:
+    assert sys.platform != "win32", "port files are always in the data directory"
+    return os.getuid()
 
 
 def _outside_name(directory: str, name: str) -> str:
@@ -87,7 +96,7 @@ def restore_directory(path: str) -> None:
 
     No other directory is ever created. May raise OSError.
     """
-    if os.path.dirname(path) == _USER_DIRECTORY.format(uid=os.getuid()):
+    if not address.USES_PORT_FILES and os.path.dirname(path) == _USER_DIRECTORY.format(uid=_user()):
         _make_private(os.path.dirname(path))
 
 
@@ -95,12 +104,12 @@ def _make_private(path: str) -> None:
     with contextlib.suppress(FileExistsError):
         os.mkdir(path, 0o700)
     status = os.lstat(path)
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != _user() or status.st_mode & 0o077:
         raise PermissionError(errno.EACCES, f"{path} is not a private directory owned by this user")
 
 
 def _directory_of_user(directory: str, name: str) -> str:
-    found = _USER_DIRECTORY.format(uid=os.getuid())
+    found = _USER_DIRECTORY.format(uid=_user())
     try:
         _make_private(found)
     except OSError as error:

@@ -17,6 +17,7 @@ import time
 import zlib
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 
 import zmq
@@ -32,10 +33,13 @@ from coord.transports.contexts import new_context, terminate
 from coord.transports.curve import Authenticator, Keyring
 from coord.transports.direct import Connection, Direct
 from coord.transports.incoming import IncomingConnections
+from coord.transports.ipc import key_for
 from coord.transports.link import Link, Services, milliseconds
 from coord.transports.listeners import Listeners
 from coord.transports.poller import Poller
+from coord.transports.port_file import NOT_LISTENING
 from coord.transports.router import Router
+from coord.transports.worker_port import PREFIX, WorkerPort
 
 #: Earlier versions let an unauthenticated peer crash the process (CVE-2020-15166 and older issues).
 LIBZMQ_MIN = (4, 3, 3)
@@ -83,6 +87,7 @@ class ZeroMQTransport:
     bind: the address to listen on, or None for a transport that only sends.
     attach: a second, ipc address for local processes. Its frames are received and answered like all others.
     keys: the CURVE keys. Without them, nothing is encrypted and any process may connect. `attach` needs no key.
+        A port file that these keys do not protect requires its own key.
     name_of: returns a frame's sender name. A frame is dropped if its connection's key may not use that name.
     max_frame_bytes: longer frames are not sent, and a connection that delivers a longer frame is dropped.
     queue_frames: the send queue limit per peer. The queue uses at most `queue_frames * max_frame_bytes` bytes.
@@ -133,7 +138,10 @@ class ZeroMQTransport:
 
         self._address = self._attach_address = ""
         self._context: zmq.Context[zmq.Socket[bytes]] | None = None
-        self._socket: zmq.Socket[bytes] | None = None
+        #: Closes the ROUTER sockets.
+        self._cleanup = ExitStack()
+        self._router_auth = self._auth
+        self._worker_port: WorkerPort | None = None
         self._router: Router | None = None
         self._direct: Direct | None = None
         self._poller: Poller | None = None
@@ -188,9 +196,9 @@ class ZeroMQTransport:
             self._listeners = Listeners(self._poller, self._direct)
             # This path needs no keys, because the processes that may use it may read the data, too.
             if self._attach is not None:
-                self._attach_address = self._listeners.attach(self._attach)
+                self._attach_address = self._listen_for_workers(self._attach, self._listeners)
             if self._bind is not None:
-                self._listen(self._bind, self._poller, self._listeners)
+                self._listen(self._bind, self._listeners)
         except (OSError, zmq.ZMQError) as error:
             self.close()
             raise ConfigurationError(
@@ -216,11 +224,7 @@ class ZeroMQTransport:
             steps.append(self._listeners.close)
         if self._direct is not None:
             steps.append(self._direct.close)
-        if self._incoming is not None:
-            steps.append(self._incoming.close)
-        if self._socket is not None:
-            steps.append(partial(self._socket.close, linger=0))
-        steps.append(self._auth.close)
+        steps.append(self._cleanup.close)
         if self._context is not None:
             steps.append(partial(self._end_context, self._context))
         if self._listeners is not None:
@@ -228,7 +232,7 @@ class ZeroMQTransport:
         if self._poller is not None:
             steps.append(self._poller.close)
         clean_up(_log, *steps)
-        self._router = None
+        self._router = self._worker_port = None
         _open.discard(self)
 
     def _take_context(self) -> zmq.Context[zmq.Socket[bytes]]:
@@ -245,7 +249,7 @@ class ZeroMQTransport:
         self._closed = True
         # No call into libzmq: in a child its sockets spin or abort. The links are kept, so that nothing finalizes them.
         self._orphans, self._links = self._links, {}
-        self._router = None
+        self._router = self._worker_port = None
         for link in self._orphans.values():
             link.abandon()
         if self._listeners is not None:
@@ -257,23 +261,50 @@ class ZeroMQTransport:
         if self._incoming is not None:
             self._incoming.abandon()
 
-    def _listen(self, address: Address, poller: Poller, listeners: Listeners) -> None:
+    def _listen_for_workers(self, address: Address, listeners: Listeners) -> str:
+        key = key_for(address)
+        if not key:
+            return listeners.attach(address)
+        self._worker_port = WorkerPort(self._auth.for_port_file(key), self._make_router, self._cleanup)
+        return listeners.attach_port(address, self._worker_port, key)
+
+    def _listen(self, address: Address, listeners: Listeners) -> None:
         assert self._context is not None
-        socket = self._socket = self._context.socket(zmq.ROUTER)
+        key = key_for(address)
+        if key and not self._auth.has_keys:
+            self._router_auth = self._auth.for_port_file(key)
+        self._router, self._incoming = self._make_router(self._context, self._router_auth, self._cleanup)
+        self._address = listeners.bind(address, self._router, direct=not self._router_auth.has_keys, key=key)
+
+    def _make_router(
+        self, context: zmq.Context[zmq.Socket[bytes]], auth: Authenticator, cleanup: ExitStack
+    ) -> tuple[Router, IncomingConnections]:
+        assert self._poller is not None
+        cleanup.callback(auth.close)
+        socket = context.socket(zmq.ROUTER)
+        cleanup.callback(socket.close, linger=0)
         self._set_common_options(socket)
-        max_frame_bytes, dropped, clock = self._max_frame_bytes, self._dropped, self._clock
-        incoming = self._incoming = IncomingConnections(
-            *(self._context, socket, self._monitor_endpoint()),
-            max_frame_bytes=max_frame_bytes,
+        incoming = IncomingConnections(
+            context,
+            socket,
+            self._monitor_endpoint(),
+            max_frame_bytes=self._max_frame_bytes,
             handshake=HANDSHAKE_TIMEOUT_MS / 1000,
-            dropped=dropped,
-            clock=clock,
+            dropped=self._dropped,
+            clock=self._clock,
         )
-        self._router = Router(
-            socket, incoming, self._auth, poller, max_frame_bytes=max_frame_bytes, dropped=dropped, clock=clock
+        cleanup.callback(incoming.close)
+        router = Router(
+            socket,
+            incoming,
+            auth,
+            self._poller,
+            max_frame_bytes=self._max_frame_bytes,
+            dropped=self._dropped,
+            clock=self._clock,
         )
-        self._auth.secure_router(self._context, socket, poller, incoming.count_accepted)
-        self._address = listeners.bind(address, self._router, direct=not self._auth.has_keys)
+        auth.secure_router(context, socket, self._poller, incoming.count_accepted)
+        return router, incoming
 
     def rebind(self) -> None:
         if self._listeners is not None and not self._closed:
@@ -323,7 +354,7 @@ class ZeroMQTransport:
 
     def _dial_directly(self, peer: str, target: Target) -> Connection | None:
         assert self._direct is not None
-        return self._direct.dial(target.endpoint, self._route_of(peer))
+        return None if target.port_file else self._direct.dial(target.endpoint, self._route_of(peer))
 
     def _route_of(self, peer: str) -> bytes:
         """Return the route for frames received on the outgoing connection to `peer`.
@@ -335,6 +366,13 @@ class ZeroMQTransport:
     def _resolve(self, address: Address) -> None:
         if address.fixed:
             self._take_targets(address, look_up(address), "")
+        elif address.is_port_file:
+            try:
+                targets = look_up(address)
+            except OSError as error:
+                self._take_targets(address, [], "" if isinstance(error, NOT_LISTENING) else str(error))
+            else:
+                self._take_targets(address, targets, "")
         elif address not in self._lookups:
             assert self._poller is not None
             self._lookups[address] = Lookup(partial(look_up, address), self._poller.wake)
@@ -351,7 +389,7 @@ class ZeroMQTransport:
             if link.address != address:
                 continue
             link.take_targets(targets)
-            if not targets:
+            if not targets and reason:
                 self._log_unreachable(link.peer, f"{address.text}: {reason}. Retrying.")
 
     def _log_unreachable(self, peer: str, reason: str) -> None:
@@ -359,11 +397,16 @@ class ZeroMQTransport:
             self._unreachable_logged.add(peer)
             _log.warning("cannot reach peer %s yet: %s", peer, reason)
 
+    def _auth_for(self, target: Target, key: bytes) -> Authenticator:
+        """Return the authenticator for dialling `target`. `key` is the peer's key in the group, if one is required."""
+        return self._auth if key or target.port_file is None else self._auth.for_port_file(target.port_file.key)
+
     def _make_dealer(self, peer: str, target: Target, key: bytes) -> zmq.Socket[bytes]:
         assert self._context is not None
         dealer = self._context.socket(zmq.DEALER)
         self._set_common_options(dealer)
-        self._auth.secure_dealer(dealer, key)
+        auth = self._auth_for(target, key)
+        auth.secure_dealer(dealer, key if auth is self._auth else auth.keys_of(None)[0])
         dealer.setsockopt(zmq.IMMEDIATE, 1)  # else a dead peer gets a backlog of stale frames when it returns
         dealer.setsockopt(zmq.SNDHWM, self._queue_frames)
         dealer.setsockopt(zmq.RCVHWM, REJECTIONS_QUEUED)
@@ -425,7 +468,9 @@ class ZeroMQTransport:
         """Do the work that is due before sleeping. Return the allowed sleep time, at most `timeout` seconds."""
         assert self._direct is not None and self._listeners is not None
         now, router, incoming = self._clock(), self._router, self._incoming
-        if self._auth.has_keys and self._auth.run_checks(now):
+        if self._worker_port is not None and self._worker_port.run_checks(now):
+            timeout = 0.0
+        if self._router_auth.has_keys and self._router_auth.run_checks(now):
             timeout = 0.0
         if router is not None and incoming is not None:
             if now >= incoming.due:
@@ -441,6 +486,9 @@ class ZeroMQTransport:
     def receive(self, limit: int) -> list[Arrival]:
         router, direct = self._router, self._direct
         arrived = self._receive_rejections(limit) if self._clock() >= self._rejections_at else []
+        if self._worker_port is not None:
+            found = self._worker_port.receive((limit - len(arrived) + 1) // 2)
+            arrived += self._auth.client_frames(found) if self._auth.has_keys else found
         if direct is not None and direct.readable:
             room = limit - len(arrived)
             found = direct.receive((room + 1) // 2 if router is not None and router.readable else room)
@@ -467,6 +515,8 @@ class ZeroMQTransport:
         if len(frame) > self._max_frame_bytes:
             self._dropped["oversize"] += 1
             return False
+        if self._worker_port is not None and route.startswith(PREFIX):
+            return self._worker_port.reply(route, frame)
         connection = self._direct.accepted.get(route) if self._direct is not None else None
         if connection is None and self._router is not None:
             return self._router.reply(route, frame)
@@ -494,6 +544,8 @@ class ZeroMQTransport:
 
     def is_worker(self, route: bytes) -> bool:
         """Return whether the connection `route` is open and came through the `attach` address."""
+        if self._worker_port is not None:
+            return self._worker_port.is_open(route)
         return self._direct is not None and route in self._direct.workers
 
     def key_of(self, route: bytes) -> bytes:

@@ -27,8 +27,9 @@ from coord._backends.control.protocol import (
 from coord._platform.clock import clock
 from coord._platform.threads import wait_in_slices
 from coord.errors import ConfigurationError
-from coord.transports.address import Address, is_local, parse_bind, parse_peer
+from coord.transports.address import Address, is_local, look_up, parse_bind, parse_peer
 from coord.transports.poller import wait_readable
+from coord.transports.port_file import authenticate
 
 #: Seconds to wait for an answer beyond the timeout of the operation.
 _MARGIN_SECONDS = 5.0
@@ -76,11 +77,16 @@ class ControlClient:
     def _connect(self) -> socket.socket:
         if not self.address.path:
             parse_peer(self.address.text, "control")
-        target = target_of(self.address)
+        try:
+            target = look_up(self.address)[0] if self.address.path else target_of(self.address)
+        except OSError as error:
+            raise Unreachable(self._connect_error(error)) from error
         connection = socket.socket(target.family, socket.SOCK_STREAM)
         try:
             connection.settimeout(_MARGIN_SECONDS)
             connection.connect(target.sockaddr)
+            if target.port_file is not None:
+                authenticate(connection, target.port_file.key, _STATUS_SECONDS, is_server=False)
         except OSError as error:
             connection.close()
             raise Unreachable(self._connect_error(error)) from error

@@ -8,7 +8,7 @@ import socket
 from coord._platform.sockets import listen_on_port
 from coord.errors import ConfigurationError
 from coord.transports.address import Address, Target, look_up, parse_bind
-from coord.transports.ipc import PathClaim
+from coord.transports.ipc import PathClaim, key_for
 from coord.transports.socket_paths import find_socket, socket_path
 
 #: The socket's name in the data directory.
@@ -43,13 +43,15 @@ def target_of(address: Address) -> Target:
 class Listener:
     """A socket that listens at `address` until it is closed. Raises ConfigurationError if it cannot listen.
 
-    No other process can listen at the same path in the meantime, and only the socket file's owner can connect.
+    No other process can listen at the same path in the meantime, and only the socket file's owner is admitted.
     """
 
     def __init__(self, address: Address) -> None:
         self.address = address
         self._pid = os.getpid()
-        self._claim = PathClaim(address, "control", private=True) if address.path else None
+        #: If this is not empty, each connection must pass `authenticate`.
+        self.key = key_for(address)
+        self._claim = PathClaim(address, "control", private=True, key=self.key) if address.path else None
         try:
             self.socket = _listen_on_port(address) if self._claim is None else self._claim.listen()
             self.socket.setblocking(False)

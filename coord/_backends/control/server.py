@@ -29,6 +29,7 @@ from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import join
 from coord.errors import CoordError
 from coord.transports.poller import wait_readable
+from coord.transports.port_file import authenticate
 
 _log = blocking_logger("coord.cli")
 
@@ -162,6 +163,8 @@ class ControlServer:
     def _serve(self, connection: socket.socket) -> None:
         """Serve the requests of one connection in order."""
         try:
+            if self._listener.key:
+                authenticate(connection, self._listener.key, _IDLE_SECONDS, is_server=True)
             while not self._closing:
                 self._answer(connection)
         except (ConnectionClosed, TimeoutError, ConnectionError):
@@ -169,7 +172,7 @@ class ControlServer:
         except CommandError as error:
             self.dropped += 1
             _reply(connection, ERROR, error.code, str(error))
-        except BadControlFrame as error:
+        except (BadControlFrame, PermissionError) as error:
             self.dropped += 1
             if self.dropped == 1:
                 # Log only the first: many may follow, and would fill the log. `coord status` shows the count.

@@ -216,7 +216,7 @@ def test_frames_of_several_parts_and_large_ones_are_left_out(start: Make) -> Non
     client.transport.send("server", b"x")
     until(lambda: len(server.arrived) == 1, server, client)
     route = server.arrived[0][0]
-    router = server.transport._socket
+    router = server.transport._router._socket
     router.send_multipart([route, b"one", b"two", b"three"])
     assert server.transport.reply(route, b"whole")
     until(lambda: client.arrived == [(b"server", b"whole")], server, client)

@@ -215,7 +215,7 @@ class ClosedError(PermanentError, RuntimeError):
 
 
 class Unsupported(PermanentError):
-    """This coordinator does not support the call, for example because it uses etcd or runs on Windows.
+    """This coordinator does not support the call, for example because it uses etcd, or Windows lacks a facility.
 
     The call had no effect. The message suggests an alternative.
     """

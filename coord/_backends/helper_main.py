@@ -6,8 +6,6 @@ It ends when it is asked to, when its member ends, or when the worker that start
 from __future__ import annotations
 
 import logging
-import os
-import select
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -21,13 +19,15 @@ import msgpack
 from coord._backends.helper import ENDED, FAILED, LOG, READY, REPORTED, STOP, describe, from_row, receive
 from coord._backends.host import HostMember
 from coord._backends.metric_readers import MemberReader
+from coord._platform.posix import os, select
 from coord._platform.processes import ProcessIdentity, open_process
+from coord._platform.signals import available
 from coord.errors import CoordError
 
 #: Seconds for stopping the member, if the worker gives no timeout.
 _STOP_SECONDS = 5.0
 #: These may be sent to the whole process group. The application decides what they mean.
-_IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_IGNORED = available("SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 
 #: Returns the answer to REPORT, which starts with the member's status.
 Reporter = Callable[[MemberReader], tuple[dict[str, Any], ...]]

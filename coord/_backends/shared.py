@@ -28,6 +28,7 @@ from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
+from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
 from coord.errors import ConfigurationError, CoordError
 from coord.health import Health, WorkerHealth
 from coord.metrics.export import expose
@@ -61,6 +62,8 @@ class SharedBackend(ClientBackend):
         data_dir = config.data_dir
         if mode not in ("auto", "thread", "process"):
             raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
+        if mode == "process":
+            require_posix('mode="process"', "Omit the mode to run the member on a thread")
         path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None
         if not isinstance(path, str) or not path or "\0" in path:
             raise ConfigurationError(
@@ -98,7 +101,8 @@ class SharedBackend(ClientBackend):
         def make_member() -> HostMember | Helper:
             return make_helper() if mode == "process" or is_gevent_patched() else HostMember(attach, config)
 
-        self._make_member, self._make_helper = make_member, make_helper if mode == "auto" else None
+        self._make_member = make_member
+        self._make_helper = make_helper if mode == "auto" and HAS_HELPER_PROCESSES else None
 
     def take_name_of_member(self) -> None:
         """Give the client the member's name. Use this only if no other process shares the data directory."""

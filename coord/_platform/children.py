@@ -6,10 +6,8 @@ process, and afterwards the nearest subreaper or PID 1 adopts the detached proce
 
 from __future__ import annotations
 
-import os
-import signal
-
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.posix import os, signal
 
 _PR_GET_CHILD_SUBREAPER = 37
 

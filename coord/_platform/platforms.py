@@ -7,6 +7,9 @@ import sys
 
 from coord.errors import Unsupported
 
+#: Whether a member can run in a helper process.
+HAS_HELPER_PROCESSES = sys.platform != "win32"
+
 
 def require_posix(feature: str, alternative: str) -> None:
     """Raise Unsupported on Windows. Call it before the feature has any effect.

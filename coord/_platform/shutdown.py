@@ -25,6 +25,7 @@ from coord._platform import exit_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
+from coord._platform.signals import TERMINATION, die_of
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
@@ -129,8 +130,9 @@ def exit_on_sigterm(wanted: bool) -> None:
             "stop_on_sigterm=True requires the main thread, because Python sets signal handlers only there. Make this "
             "call from the main thread, or call stop() from your own signal handler."
         )
-    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, _exit)
+    for number in TERMINATION:
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, _exit)
 
 
 def _exit(number: int, frame: object) -> None:
@@ -138,7 +140,7 @@ def _exit(number: int, frame: object) -> None:
     signal.signal(number, signal.SIG_DFL)
     if _pid != os.getpid():
         # There is nothing to stop, for example in a forked child. Terminate as if there were no handler.
-        os.kill(os.getpid(), number)
+        die_of(number)
     # Use the exit status that a shell reports for a process killed by this signal.
     sys.exit(128 + number)
 

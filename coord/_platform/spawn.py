@@ -9,18 +9,22 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import signal
 import socket
 import subprocess
 import sys
 from contextlib import suppress
+from typing import Any
 
 from coord._platform import forks
 from coord._platform.children import why_noticeable
 from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.platforms import HAS_HELPER_PROCESSES
+from coord._platform.posix import signal
 from coord._platform.sigpipe import NO_SIGNAL
 
-if sys.platform != "win32":
+if sys.platform == "win32":
+    fcntl: Any
+else:
     import fcntl
 
 #: Where this package was imported from. Links are resolved now: a deployment may point them at another release.
@@ -134,7 +138,7 @@ class PythonProcess:
                 self._child.kill()
             with suppress(subprocess.TimeoutExpired):
                 self._child.wait(_EXIT_SECONDS)
-        elif kill and sys.platform != "win32":
+        elif kill:
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(self.pid, signal.SIGKILL)
         with ignoring(OSError):
@@ -151,7 +155,7 @@ def _interpreter() -> str:
 
     The result is never the executable of a program that embeds Python, such as uWSGI.
     """
-    if sys.platform == "win32":
+    if not HAS_HELPER_PROCESSES:
         raise SpawnError("helper processes are not supported on Windows")
     if getattr(sys, "frozen", False):
         raise SpawnError("this is a frozen application, which has no Python interpreter to start")
@@ -181,7 +185,6 @@ def _search_path() -> list[str]:
 
 def _socket_pair() -> tuple[socket.socket, socket.socket]:
     """Return a pair of blocking sockets that avoid file descriptors 0 to 2, even if the application closed stdio."""
-    assert sys.platform != "win32"
     first, second = socket.socketpair()
     with first, second:
         ours, theirs = (socket.socket(fileno=fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 3)) for end in (first, second))

@@ -7,6 +7,7 @@ import heapq
 import math
 import os
 import queue
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -34,7 +35,9 @@ BRIEF_WAIT_SECONDS = 0.02
 #: Seconds that a waiter keeps the switch interval lowered. A response that takes longer is unlikely to arrive soon.
 _SOON = 0.1
 #: The longest time in seconds that the main thread blocks at once. See `wait_in_slices`.
-SIGNAL_CHECK_SECONDS = 1.0
+SIGNAL_CHECK_SECONDS = 0.2 if sys.platform == "win32" else 1.0
+#: The same for other threads. On Windows, a timeout of more than 49 days raises OverflowError.
+_SLICE_SECONDS = 1e6
 THREAD_LIMIT_REMEDY = (
     "Raise the thread limit of this process or its user (ulimit -u, or the container's pids.max), or run fewer threads."
 )
@@ -44,13 +47,17 @@ def wait_in_slices(wait: Callable[[Any], T], seconds: float | None) -> T:
     """Call `wait(timeout)` until its result is true or `seconds` have passed, and return that result. None is forever.
 
     Every long wait on an application's thread goes through this function. Python runs signal handlers only on the main
-    thread, and does not wake that thread if the kernel delivers the signal to one of coord's threads.
+    thread, and does not wake that thread if the kernel delivers the signal to one of coord's threads. On Windows,
+    not even Ctrl-C interrupts a wait for a lock or a socket.
     """
     left = math.inf if seconds is None else seconds
-    if left <= SIGNAL_CHECK_SECONDS or threading.get_ident() != threading.main_thread().ident:
+    if left <= SIGNAL_CHECK_SECONDS:
+        return wait(seconds)
+    longest = SIGNAL_CHECK_SECONDS if threading.get_ident() == threading.main_thread().ident else _SLICE_SECONDS
+    if left <= longest:
         return wait(seconds)
     deadline = clock() + left
-    while not (result := wait(min(left, SIGNAL_CHECK_SECONDS))) and (left := deadline - clock()) > 0:
+    while not (result := wait(min(left, longest))) and (left := deadline - clock()) > 0:
         pass
     return result
 
@@ -103,8 +110,7 @@ class Waiter:
 
     def wait_idle(self, seconds: float) -> bool:
         """Wait like `wait`, but leave the switch interval alone. Use this if no request is in flight."""
-        seconds = min(max(0.0, seconds), threading.TIMEOUT_MAX)
-        return wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), seconds)
+        return wait_in_slices(lambda timeout: self._lock.acquire(timeout=timeout), max(0.0, seconds))
 
 
 #: The threads that callers wait for, each with its pid. The garbage collector may run a finalizer on such a thread. If
@@ -203,7 +209,7 @@ class Cancellation:
 
     def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
         self._waits = waits
-        result = waits.wait_for(lambda: self._cancelled or predicate(), seconds)
+        result = wait_in_slices(partial(waits.wait_for, lambda: self._cancelled or predicate()), seconds)
         if self._cancelled:
             raise Cancelled
         return result

@@ -8,6 +8,8 @@ from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 from fractions import Fraction
 
+from coord._platform.interrupts import reraise_interrupt
+
 _UNITS: dict[str, Fraction] = {
     name: Fraction(seconds)
     for seconds, names in (
@@ -67,7 +69,8 @@ def parse_time(text: str) -> datetime:
     """
     try:
         return _time(text.strip())
-    except (ValueError, OverflowError) as error:
+    except (ValueError, OverflowError, OSError) as error:  # Windows has no local time before 1970
+        reraise_interrupt(error)
         why = f" ({error})" if _TIME.fullmatch(text.strip()) else ""
         raise ValueError(
             f"{text!r:.100} is not a time{why}. Use a form such as 2026-12-20, '2026-12-20 02:00' or "

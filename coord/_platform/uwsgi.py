@@ -5,12 +5,12 @@ A worker that is forked while another thread holds the GIL hangs forever. Such a
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from coord._platform.posix import signal
 from coord.errors import ConfigurationError
 
 #: One item for each `scoped_start` block in progress.
@@ -102,7 +102,7 @@ def reload_signal_blocked() -> Iterator[None]:
     uWSGI's handler calls `exit` on the thread that receives the signal. The running work finishes only if that is the
     main thread.
     """
-    if sys.platform == "win32" or not is_worker():
+    if not is_worker():
         yield
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])

@@ -11,6 +11,7 @@ import os
 import platform
 import re
 import resource
+import shutil
 import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -32,6 +33,7 @@ from coord._version import __version__
 from coord.cli.measure import (
     ProbeResult,
     arguments_of,
+    can_inspect_processes,
     descriptors_of,
     environment_of,
     file_system_of,
@@ -166,7 +168,7 @@ def check_directory(setup: MemberSetup) -> Finding:
 def existing_parent(path: str) -> str:
     """Return `path` if it exists, and otherwise its nearest existing ancestor."""
     path = os.path.abspath(path)
-    while not os.path.lexists(path):
+    while not os.path.lexists(path) and path != os.path.dirname(path):  # a drive may be missing
         path = os.path.dirname(path)
     return path
 
@@ -174,8 +176,10 @@ def existing_parent(path: str) -> str:
 def check_free_space(setup: MemberSetup) -> Finding:
     """Check the free disk space."""
     why = "A member with a full disk cannot acknowledge writes or lead until space is freed."
-    disk = os.statvfs(existing_parent(setup.data_dir))
-    free = disk.f_bavail * disk.f_frsize
+    try:
+        free = shutil.disk_usage(existing_parent(setup.data_dir)).free
+    except OSError as error:
+        return Finding("room", ERROR, f"the free space is unknown: {error}", why, "Correct --data-dir.")
     options = setup.options
     # Three log segments: the active one, the preallocated one, and one more while a snapshot is taken. Two snapshots
     # can exist at a time, each as large as the application's quota plus the quota for jobs.
@@ -313,7 +317,12 @@ def check_port(setup: MemberSetup) -> Finding:
         return Finding("port", PASSED, "no listen address is set, so this is a local, single-member group", why)
     try:
         address = parse_bind(setup.bind)
-        if setup.pid is not None and listens(setup.pid, address):
+        is_opaque = setup.pid is not None and not can_inspect_processes()
+        if is_opaque and setup.reported is None:
+            found = f"this system does not show whether the member, process {setup.pid}, listens on {setup.bind}"
+            return Finding("port", WARNING, found, why, "Pass the member's --control, or stop the member first.")
+        # A member that responds has reported the address itself.
+        if setup.pid is not None and (is_opaque or listens(setup.pid, address)):
             return Finding("port", PASSED, f"{setup.bind} is in use by this member, process {setup.pid}", why)
         target = look_up(parse_bind(setup.bind.replace("//*", "//0.0.0.0")))[0]
         if address.path:
@@ -324,11 +333,9 @@ def check_port(setup: MemberSetup) -> Finding:
                 return Finding("port", ERROR, found, why, "Create the directory, or choose another path for --bind.")
         else:
             taken = False
-            with socket.socket(target.family, socket.SOCK_STREAM) as listener:
-                # Set SO_REUSEADDR as libzmq does, so that connections in TIME_WAIT do not make the port look busy.
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                listener.bind(target.sockaddr)
-                listener.listen(1)
+            # Like libzmq, this ignores connections in TIME_WAIT. On Windows, SO_REUSEADDR would ignore a listener too.
+            is_dual = target.family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+            socket.create_server(target.sockaddr, family=target.family, dualstack_ipv6=is_dual).close()
     except ConfigurationError as error:
         return Finding("port", ERROR, str(error), why, "Correct --bind.")
     except OSError as error:
@@ -550,7 +557,7 @@ def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding
 
     `environment` is this process's environment, which is used if the member's process is unknown.
     """
-    variables = environment_of(setup.pid) if setup.pid is not None else environment
+    variables = environment_of(setup.pid) if setup.pid is not None and can_inspect_processes() else environment
     path = variables.get("PROMETHEUS_MULTIPROC_DIR")
     if not path:
         return None
@@ -559,7 +566,9 @@ def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding
         found = f"PROMETHEUS_MULTIPROC_DIR={path} is not a directory writable by user {os.geteuid()}"
         return Finding("metrics", ERROR, found, why, "Create the directory before the first process starts.")
     owners = {int(match[1]) for name in os.listdir(path) if (match := re.fullmatch(r".*_(\d+)\.db", name))}
-    gone = sorted(pid for pid in owners if not os.path.exists(f"/proc/{pid}")) if os.path.exists("/proc/self") else []
+    if not can_inspect_processes():
+        return Finding("metrics", PASSED, f"{path} holds metrics of {len(owners)} processes, running or not", why)
+    gone = sorted(pid for pid in owners if not os.path.exists(f"/proc/{pid}"))
     found = f"{path} holds metrics of {len(owners)} processes, of which {len(gone)} have exited"
     if not gone:
         return Finding("metrics", PASSED, found, why)

@@ -14,9 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import shutil
-import signal
 import struct
 import subprocess
 import sys
@@ -25,13 +23,16 @@ from types import FrameType, TracebackType
 
 from coord._backends.control.errors import CommandError
 from coord._platform.clock import clock
+from coord._platform.platforms import require_posix
+from coord._platform.posix import os, signal
+from coord._platform.signals import available
 from coord.cli.output import Interrupted
 from coord.transports.poller import wait_readable
 
 #: Exit codes that shells use for a command that does not exist, and for one that cannot be run.
 NOT_FOUND, NOT_RUNNABLE = 127, 126
 #: Termination signals. A signal that is ignored at startup, as under nohup or in a background job, stays ignored.
-_ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_ENDING = available("SIGTERM", "SIGINT", "SIGHUP")
 #: A message to the watchdog: the deadline, and the process group to kill.
 _DEADLINE_MESSAGE = struct.Struct("<dq")
 _PR_SET_PDEATHSIG = 1
@@ -39,6 +40,9 @@ _PR_SET_PDEATHSIG = 1
 
 class Signals:
     """A context manager that catches signals and exposes them through a file descriptor. Use it in the main thread."""
+
+    _read: int
+    _write: int
 
     def __init__(self) -> None:
         #: The number of termination signals received, and the most recent signal.
@@ -111,7 +115,11 @@ def _do_nothing(number: int, frame: object) -> None:
 
 
 def find(command: str) -> None:
-    """Raise CommandError if the command is missing or not executable. Call this before waiting for a lock."""
+    """Raise CommandError if the command is missing or not executable. Call this before waiting for a lock.
+
+    Raises Unsupported on Windows, where the command could not be killed in time.
+    """
+    require_posix("Running a program under a lock", "Call lock(), once() or leader_only() from Python")
     if shutil.which(command) is None:
         if os.path.dirname(command) and os.path.exists(command):
             raise CommandError(f"{command}: cannot be run because it is a directory or is not executable", NOT_RUNNABLE)

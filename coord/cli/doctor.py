@@ -19,7 +19,7 @@ from coord._backends.discovery import locate
 from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
-from coord._platform.clock import clock
+from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.control import seconds
@@ -95,14 +95,16 @@ def _findings(settings: Settings, setup: MemberSetup, control: Address, duration
     yield checks.check_free_space(setup)
     finding, disk = checks.check_disk(setup, duration / 2)
     yield finding
-    rate, started_at = ClockRate(), clock()
+    rate = None if raw_clock is None else ClockRate(raw_clock)
+    started_at = clock()
     try:
         lag = host_lag(duration) if setup.reported is None else member_lag(control, duration)
     except CommandError:
         # The member has stopped or hangs, and the remaining checks may explain why.
         setup, lag = replace(setup, reported=None), host_lag(duration)
     yield checks.check_lag(setup, lag)
-    yield checks.check_clock(setup, rate.error(), clock() - started_at)
+    if rate is not None:
+        yield checks.check_clock(setup, rate.error(), clock() - started_at)
     yield checks.check_port(setup)
     yield from _some(checks.check_advertised_address(setup))
     addresses = {name: address for name, address in setup.peers.items() if address}
@@ -119,7 +121,7 @@ def _findings(settings: Settings, setup: MemberSetup, control: Address, duration
     yield checks.check_timeouts(setup, disk, lag, round_trip)
     yield checks.check_voters(setup)
     yield checks.check_encryption(setup)
-    yield checks.check_descriptors(setup)
+    yield from _some(checks.check_descriptors(setup))
     yield from _some(checks.check_metrics(setup, os.environ))
     yield from _some(checks.check_framework(setup))
 

@@ -6,15 +6,13 @@ cannot reap all children, because that would consume the exit status that it is 
 
 from __future__ import annotations
 
-import os
-import signal
 import sys
 
+from coord._platform.posix import os, signal
+from coord._platform.signals import available
+
 #: Signals that PID 1 forwards to the program.
-_FORWARDED = {
-    *(signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2),
-    *(signal.SIGALRM, signal.SIGCONT, signal.SIGWINCH),
-}
+_FORWARDED = available("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM", "SIGCONT", "SIGWINCH")
 
 
 def fork_if_pid_1() -> None:

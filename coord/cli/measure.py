@@ -9,7 +9,7 @@ import contextlib
 import os
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -77,7 +77,8 @@ def member_lag(control: Address, seconds: float) -> float:
 class ClockRate:
     """Compares the rate of the lease clock with the machine's raw clock, which NTP does not adjust."""
 
-    def __init__(self) -> None:
+    def __init__(self, raw_clock: Callable[[], float]) -> None:
+        self._raw_clock = raw_clock
         self._initial = self._read_clocks()
 
     def error(self) -> float:
@@ -85,16 +86,14 @@ class ClockRate:
         corrected, raw = (now - before for now, before in zip(self._read_clocks(), self._initial, strict=True))
         return corrected / raw - 1
 
-    @staticmethod
-    def _read_clocks() -> tuple[float, float]:
+    def _read_clocks(self) -> tuple[float, float]:
         """Read both clocks at the same moment.
 
         The thread may be preempted between the readings, so this uses the fastest of several attempts.
         """
-        raw = getattr(time, "CLOCK_MONOTONIC_RAW", time.CLOCK_MONOTONIC)
         pairs = []
         for _ in range(10):
-            before, corrected, after = time.clock_gettime(raw), clock(), time.clock_gettime(raw)
+            before, corrected, after = self._raw_clock(), clock(), self._raw_clock()
             pairs.append((after - before, corrected, (before + after) / 2))
         return min(pairs)[1:]
 
@@ -161,6 +160,11 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
 # Files and processes, from /proc on Linux.
 
 
+def can_inspect_processes() -> bool:
+    """Return whether this system has /proc. Without it, the functions below find nothing, which proves nothing."""
+    return bool(read_lines("/proc/self/limits"))
+
+
 def holder_of(directory: str) -> int | None:
     """Return the PID of the process that has locked a data directory, or None if no such process is visible."""
     if not is_locked(directory):
@@ -172,6 +176,8 @@ def holder_of(directory: str) -> int | None:
         place = os.stat(path)
     except (OSError, ValueError):
         return None
+    if not can_inspect_processes():
+        return pid
     # In a container, this PID may belong to another process.
     return pid if any(os.path.samestat(place, found) for found in _open_files(pid)) else None
 

@@ -21,6 +21,7 @@ from coord._backends.member import take_commands_at
 from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
 from coord._platform.shutdown import LEAVE_SECONDS
+from coord._platform.signals import TERMINATION
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
 from coord.cli.output import complain, printable
 from coord.cli.settings import add_arguments, settings_of
@@ -110,8 +111,8 @@ def _on_signal(act: Callable[[], None]) -> None:
         signal.signal(number, signal.SIG_DFL)
         act()
 
-    signal.signal(signal.SIGTERM, handler)
-    signal.signal(signal.SIGINT, handler)
+    for number in (*TERMINATION, signal.SIGINT):
+        signal.signal(number, handler)
 
 
 def _interrupt() -> None:

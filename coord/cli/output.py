@@ -11,10 +11,12 @@ import sys
 import time
 import unicodedata
 from collections.abc import Callable, Sequence
+from datetime import datetime, timezone
 from typing import Any, TextIO
 
 from coord._platform.strings import printable as printable
 from coord._platform.strings import printable_lines
+from coord._platform.terminals import DUMB, terminal_type
 from coord.cli.json_values import to_json
 
 #: The exit code that shells use for a process ended by Ctrl-C.
@@ -68,7 +70,10 @@ def local_time(seconds: float) -> str:
 
 def zoned_time(seconds: float) -> str:
     """Like `local_time`, but name the zone, so that `--due` does not read the time in the schedule's zone."""
-    return f"{local_time(seconds)} {time.localtime(seconds).tm_zone}"
+    zone = time.localtime(seconds).tm_zone
+    if " " in zone or not zone.isascii():  # Windows has long, translated names, which `--due` does not accept
+        zone = f"{datetime.fromtimestamp(seconds, timezone.utc).astimezone():%z}"
+    return f"{local_time(seconds)} {zone}"
 
 
 def table(
@@ -127,7 +132,7 @@ _ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 def wants_colour(stream: TextIO) -> bool:
     """Return whether `stream` is a terminal and colours are not disabled (https://no-color.org)."""
-    return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    return not os.environ.get("NO_COLOR") and terminal_type(stream) != DUMB
 
 
 def style(text: str, colour: str, stream: TextIO | None = None) -> str:
@@ -141,7 +146,7 @@ class Canvas:
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         #: Whether `stream` supports redrawing. If it does not, nothing is drawn. NO_COLOR has no effect on this.
-        self.live = stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        self.live = terminal_type(stream) not in ("", DUMB)
         self._drawn = 0
 
     def draw(self, lines: Sequence[str]) -> None:

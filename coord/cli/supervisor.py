@@ -33,8 +33,8 @@ from coord.transports.poller import wait_readable
 _MARGIN_SECONDS = 0.5
 #: Seconds to wait for a release to be acknowledged.
 _RELEASE_SECONDS = 5.0
-#: Pipe writes of up to this many bytes are atomic.
-_LINE_BYTES = select.PIPE_BUF
+#: Pipe writes of up to this many bytes are atomic. POSIX guarantees 512.
+_LINE_BYTES = getattr(select, "PIPE_BUF", 512)
 
 #: Default number of seconds between SIGTERM and SIGKILL.
 _GRACE_SECONDS = 10.0

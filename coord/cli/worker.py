@@ -24,6 +24,7 @@ from coord._features.coordinator import Coordinator
 from coord._platform import forks, frameworks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.shutdown import FINISH_SECONDS
+from coord._platform.signals import TERMINATION, die_of
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
 from coord.cli.control import seconds
@@ -119,8 +120,8 @@ class _Worker:
         return handle if isinstance(handle, Coordinator) else handle.sync
 
     def _handle_signals(self) -> None:
-        signal.signal(signal.SIGTERM, self._on_signal)
-        signal.signal(signal.SIGINT, self._on_signal)
+        for number in (*TERMINATION, signal.SIGINT):
+            signal.signal(number, self._on_signal)
 
     def _restore_signals(self) -> None:
         """Let a job terminate the children that it forks."""
@@ -131,8 +132,7 @@ class _Worker:
     def _on_signal(self, number: int, frame: object) -> None:
         # A second Ctrl-C kills the process. A supervisor may send SIGTERM both to the process and to its group.
         if self._has_signal and number == signal.SIGINT:
-            signal.signal(number, signal.SIG_DFL)
-            os.kill(os.getpid(), number)
+            die_of(number)
         self._has_signal = True
         if self._is_loading:
             sys.exit(OK)

@@ -8,13 +8,14 @@ coordinator last. `coord.health` defines readiness.
 from __future__ import annotations
 
 import os
-import socket
 
 import coord.aio
 from coord._client.loop import Loop
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._platform.logs import Log
+from coord._platform.platforms import require_posix
+from coord._platform.posix import socket
 from coord._platform.sigpipe import NO_SIGNAL
 from coord.errors import ConfigurationError
 
@@ -32,6 +33,7 @@ def notify(coordinator: Coordinator | coord.aio.Coordinator) -> None:
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return
+    require_posix("Notifying systemd", "Unset NOTIFY_SOCKET")
     if address[0] not in "/@":
         raise ConfigurationError(
             f"NOTIFY_SOCKET must be an absolute path or start with '@', got {address!r}. It is normally set by systemd."
@@ -81,7 +83,7 @@ class _Notifier:
 
     def _send(self, text: str) -> None:
         try:
-            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as stream:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as stream:
                 stream.setblocking(False)
                 stream.sendto(text.encode(), NO_SIGNAL, self._address)
         except OSError as error:

@@ -14,6 +14,7 @@ from itertools import pairwise
 
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._platform.clock import clock
+from coord._platform.signals import TERMINATION
 from coord.cli.demo.processes import DemoGroup
 from coord.cli.demo.screen import DRAW_SECONDS, Screen
 from coord.cli.output import BOLD, CYAN, GREEN, RED, YELLOW, style
@@ -42,7 +43,8 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def demo(args: argparse.Namespace) -> int:
     # SIGTERM must also stop the members, so handle it like Ctrl-C.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    for number in TERMINATION:
+        signal.signal(number, signal.default_int_handler)
     directory = _make_directory()
     screen, group = Screen(), DemoGroup(directory, NAMES)
     try:
@@ -271,7 +273,7 @@ def _longest_pause(times: list[float], at: float) -> float:
 def _make_directory() -> str:
     """Create a temporary directory whose path is short enough for Unix sockets."""
     directory = tempfile.mkdtemp(prefix="coord-demo-")
-    if len(os.fsencode(directory)) <= _DIRECTORY_BYTES_MAX:
+    if len(os.fsencode(directory)) <= _DIRECTORY_BYTES_MAX or not os.path.isdir("/tmp"):
         return directory
     os.rmdir(directory)
     return tempfile.mkdtemp(prefix="coord-demo-", dir="/tmp")

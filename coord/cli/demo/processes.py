@@ -13,6 +13,7 @@ from typing import Any
 
 from coord._backends.control.errors import CommandError
 from coord._platform.clock import clock
+from coord._platform.signals import WITHOUT_TERMINAL
 from coord.cli.demo.member import key_of, log_path
 
 #: Seconds to wait for a member to exit before killing it.
@@ -36,9 +37,9 @@ class DemoProcess:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 text=True,
-                # Only the parent should receive Ctrl-C. It then stops the members.
-                start_new_session=True,
                 env=_environment(),
+                # Only the parent should receive Ctrl-C. It then stops the members.
+                **WITHOUT_TERMINAL,
             )
 
     def listen(self, reports: queue.SimpleQueue[tuple[DemoProcess, dict[str, Any]]]) -> None:

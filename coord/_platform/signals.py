@@ -1,0 +1,33 @@
+"""The signals that stop a process, which differ between systems."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from typing import Any
+
+
+def available(*names: str) -> tuple[signal.Signals, ...]:
+    """Return the named signals, except for those that this system lacks."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+#: A supervisor's requests to stop. Windows cannot deliver SIGTERM to another process, so Ctrl-Break takes its place.
+TERMINATION = available("SIGTERM", "SIGBREAK")
+
+#: Arguments for `subprocess.Popen` that keep the terminal's signals, such as Ctrl-C, from the child.
+WITHOUT_TERMINAL: dict[str, Any]
+if sys.platform == "win32":
+    WITHOUT_TERMINAL = {"creationflags": subprocess.CREATE_NO_WINDOW}
+else:
+    WITHOUT_TERMINAL = {"start_new_session": True}
+
+
+def die_of(number: int) -> None:
+    """End this process as if it had no handler for the signal."""
+    if sys.platform == "win32":
+        os._exit(128 + number)  # `os.kill` would exit with `number`, and 2 means a usage error
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)

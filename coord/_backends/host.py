@@ -54,9 +54,9 @@ from coord.errors import ConfigurationError, CoordError, IdentityError, Unavaila
 from coord.health import why_not_accepting
 from coord.metrics.export import expose, has_application_metrics, load
 from coord.metrics.shared import Publisher, SharedSource
-from coord.transports.address import look_up, parse_peer
+from coord.transports.address import parse_peer
 from coord.transports.base import Transport
-from coord.transports.probe import has_listener
+from coord.transports.ipc import is_listening
 from coord.transports.socket_paths import socket_path
 from coord.transports.zeromq import ZeroMQTransport
 
@@ -237,7 +237,7 @@ class Host:
         self._path, self._attach = path, attach
         #: Why the member did not move the last time, so that each reason is logged once.
         self._obstacle = ""
-        self._target = look_up(parse_peer(attach, "data_dir"))[0]
+        self._address = parse_peer(attach, "data_dir")
         #: The member, while it runs in this process.
         self.member: HostMember | Helper | None = None
         #: The member that is starting here, and becomes `member` if it gets the lock.
@@ -265,7 +265,7 @@ class Host:
         the member after `timeout` seconds.
         """
         deadline = clock() + timeout
-        while not self._attempt(max(0.0, deadline - clock())) and not has_listener(self._target):
+        while not self._attempt(max(0.0, deadline - clock())) and not is_listening(self._address):
             if clock() >= deadline:
                 raise Unavailable(
                     f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "

@@ -10,7 +10,6 @@ import math
 import os
 import platform
 import re
-import resource
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
@@ -29,6 +28,8 @@ from coord._consensus.storage.directory import DamagedIdentity, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.wire import version
 from coord._member.conflict_file import read_conflict
+from coord._platform.sockets import bind_exclusively
+from coord._platform.users import current_user, other_owner
 from coord._version import __version__
 from coord.cli.measure import (
     ProbeResult,
@@ -51,7 +52,8 @@ from coord.transports.address import (
     look_up,
     parse_bind,
 )
-from coord.transports.probe import has_listener
+from coord.transports.descriptor_limit import descriptor_limit
+from coord.transports.ipc import is_listening
 
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
 
@@ -121,16 +123,16 @@ def check_directory(setup: MemberSetup) -> Finding:
             ERROR,
             f"{path} is not a directory and cannot be created",
             why,
-            f"Create the directory, owned by user {os.geteuid()}.",
+            f"Create the directory, owned by user {current_user()}.",
         )
     owner = os.stat(path).st_uid
-    if owner != os.geteuid() or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+    if other_owner(path) is not None or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         return Finding(
             "directory",
             ERROR,
-            f"{path} is owned by user {owner}, and this command is running as user {os.geteuid()}",
+            f"{path} is owned by user {owner}, and this command is running as user {current_user()}",
             "The member needs write access to the directory, and anyone with write access can act as the member.",
-            f"Run this command and the member as user {owner}, or run: chown -R {os.geteuid()} {path}",
+            f"Run this command and the member as user {owner}, or run: chown -R {current_user()} {path}",
         )
     try:
         identity = read_identity(OsFiles(), path)
@@ -324,18 +326,18 @@ def check_port(setup: MemberSetup) -> Finding:
         # A member that responds has reported the address itself.
         if setup.pid is not None and (is_opaque or listens(setup.pid, address)):
             return Finding("port", PASSED, f"{setup.bind} is in use by this member, process {setup.pid}", why)
-        target = look_up(parse_bind(setup.bind.replace("//*", "//0.0.0.0")))[0]
         if address.path:
-            taken = has_listener(target)
+            taken = is_listening(address)
             parent = os.path.dirname(address.path)
             if not taken and not address.path.startswith("@") and not os.access(parent, os.W_OK | os.X_OK):
-                found = f"{setup.bind} cannot be created: {parent} is not a directory writable by user {os.geteuid()}"
+                found = f"{setup.bind} cannot be created: {parent} is not a directory writable by user {current_user()}"
                 return Finding("port", ERROR, found, why, "Create the directory, or choose another path for --bind.")
         else:
             taken = False
-            # Like libzmq, this ignores connections in TIME_WAIT. On Windows, SO_REUSEADDR would ignore a listener too.
-            is_dual = target.family == socket.AF_INET6 and socket.has_dualstack_ipv6()
-            socket.create_server(target.sockaddr, family=target.family, dualstack_ipv6=is_dual).close()
+            target = look_up(parse_bind(setup.bind.replace("//*", "//0.0.0.0")))[0]
+            with socket.socket(target.family, socket.SOCK_STREAM) as listener:
+                bind_exclusively(listener, target.sockaddr)
+                listener.listen(1)
     except ConfigurationError as error:
         return Finding("port", ERROR, str(error), why, "Correct --bind.")
     except OSError as error:
@@ -533,20 +535,22 @@ def check_encryption(setup: MemberSetup) -> Finding:
 # The process.
 
 
-def check_descriptors(setup: MemberSetup) -> Finding:
-    """Check the file descriptor limit of the member's process.
+def check_descriptors(setup: MemberSetup) -> Finding | None:
+    """Check the file descriptor limit of the member's process. Returns None if there is no limit.
 
     If that limit is unknown, use this process's limit, which a member started from here would inherit.
     """
-    own = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    own = descriptor_limit()
     found = descriptors_of(setup.pid) if setup.pid is not None else None
     allowed = own if found is None else found
+    if allowed == math.inf:
+        return None
     clients = setup.options.max_clients
     needed = clients + DESCRIPTORS if setup.bind is not None else DESCRIPTORS
     whose = f"process {setup.pid}" if found is not None else "a process started here"
     text = f"{whose} has a limit of {allowed} file descriptors; max_clients={clients} needs {needed}"
     why = "A member that runs out of file descriptors cannot accept clients or open its log."
-    if allowed == resource.RLIM_INFINITY or allowed >= needed:
+    if allowed >= needed:
         return Finding("ulimit", PASSED, text, why)
     fix = f"Run ulimit -n {needed}, set LimitNOFILE={needed} in the systemd unit, or lower the max_clients option."
     return Finding("ulimit", ERROR, text, why, fix)
@@ -563,7 +567,7 @@ def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding
         return None
     why = "prometheus_client stores each process's metrics in this directory, and aggregates all files in it."
     if not os.path.isdir(path) or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
-        found = f"PROMETHEUS_MULTIPROC_DIR={path} is not a directory writable by user {os.geteuid()}"
+        found = f"PROMETHEUS_MULTIPROC_DIR={path} is not a directory writable by user {current_user()}"
         return Finding("metrics", ERROR, found, why, "Create the directory before the first process starts.")
     owners = {int(match[1]) for name in os.listdir(path) if (match := re.fullmatch(r".*_(\d+)\.db", name))}
     if not can_inspect_processes():

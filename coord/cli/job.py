@@ -23,6 +23,7 @@ from coord._features.jobs.store import JobStore
 from coord._features.jobs.triggers import trigger
 from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
+from coord._platform.users import current_user
 from coord.cli import job_output
 from coord.cli.control import add_node_arguments, seconds
 from coord.cli.job_store import job_store_of
@@ -104,8 +105,8 @@ def _report(args: argparse.Namespace, result: object, *lines: str) -> int:
 def _operator() -> str:
     try:
         user = os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a container's user often has no name
-        user = str(os.getuid())
+    except (KeyError, OSError, ImportError):  # a container's user often has no name, and Windows has no `pwd`
+        user = current_user()
     return f"{user}@{socket.gethostname()}"
 
 

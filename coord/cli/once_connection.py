@@ -22,13 +22,14 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
+from coord._platform.users import other_owner
 from coord.cli.control import client_of, data_dir_of
 from coord.cli.remote import InProcessConnection, start_within_limit
 from coord.cli.standby import is_recovering, is_standby, require_single, standby_worker
 from coord.cli.stopped import StoredClient, read_directory
 from coord.client import Client
-from coord.transports.address import look_up, parse_peer
-from coord.transports.probe import has_listener
+from coord.transports.address import parse_peer
+from coord.transports.ipc import is_listening
 from coord.transports.socket_paths import find_socket, socket_path
 
 #: Seconds to wait for a member that is starting or stopping.
@@ -75,7 +76,7 @@ def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> Contro
 
 def _has_workers(path: str) -> bool:
     """Return whether the running member was started by `coord.open` rather than as a `Node`."""
-    return has_listener(look_up(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))[0])
+    return is_listening(parse_peer(f"ipc://{find_socket(path, ATTACH)}", "data_dir"))
 
 
 def _connect_stopped(path: str, create: bool, period: Period, is_done: IsDone) -> ControlClient | None:
@@ -99,8 +100,8 @@ def _connect_stopped(path: str, create: bool, period: Period, is_done: IsDone) -
 
 def _require_shared_socket(path: str) -> None:
     """Refuse to run another user's member if that user's workers could not attach to it."""
-    owner = os.stat(os.path.join(path, IDENTITY)).st_uid
-    if owner != os.geteuid() and os.path.dirname(socket_path(path, ATTACH)) != path:
+    owner = other_owner(os.path.join(path, IDENTITY))
+    if owner is not None and os.path.dirname(socket_path(path, ATTACH)) != path:
         raise CommandError(
             f"Cannot run the member in {path!r} for user {owner}. The directory cannot hold a socket, so that user's "
             "workers would be unable to start while the job is running. Run this command as that user."

@@ -66,7 +66,7 @@ def test_an_aborted_wait_for_the_group_is_also_unavailable(directory, monkeypatc
 
 def test_a_signal_handler_aborts_its_own_threads_wait_for_a_locked_directory(directory, monkeypatch, caplog):
     here = coord.from_env(data_dir=directory, registry=None)
-    monkeypatch.setattr("coord._backends.host.has_listener", lambda target: signal.raise_signal(signal.SIGUSR1))
+    monkeypatch.setattr("coord._backends.host.is_listening", lambda target: signal.raise_signal(signal.SIGUSR1))
     previous = signal.signal(signal.SIGUSR1, lambda number, frame: here.stop())
     try:
         with coord.Node(data_dir=directory, registry=None), pytest.raises(coord.ClosedError) as raised:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import os
 import socket
-import stat
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -19,7 +18,9 @@ from typing import NamedTuple
 
 import msgpack
 
+from coord._platform import files
 from coord._platform.logs import Log
+from coord._platform.temporary import is_own_directory, is_own_file, temporary_root, user_id
 from coord.metrics.families import Key
 
 _log = Log("coord.metrics")
@@ -48,10 +49,9 @@ class SiblingSource:
         self.name = name
         self.read = read
         # Containers with separate ports may share their temporary directory.
-        identity = repr((os.geteuid(), socket.gethostname(), address))
+        identity = repr((user_id(), socket.gethostname(), address))
         digest = hashlib.sha256(identity.encode()).hexdigest()[:16]
-        # `tempfile.gettempdir` falls back to the project's directory, and takes a lock that a fork could inherit.
-        self._path = Path(os.environ.get("TMPDIR") or "/tmp", f"coord-metrics-{digest}")
+        self._path = Path(temporary_root(), f"coord-metrics-{digest}")
         self._file_name = os.urandom(8).hex()
         self._written = b""
         self._pid = os.getpid()
@@ -74,17 +74,17 @@ class SiblingSource:
             for path in self._directory().iterdir() if os.getpid() == self._pid else ():
                 with suppress(OSError, ValueError, TypeError):  # just removed, or damaged
                     if path.name != self._file_name and not path.suffix and not _is_stale(path):
-                        group, name, numbers = msgpack.unpackb(path.read_bytes(), use_list=False, strict_map_key=False)
+                        group, name, numbers = msgpack.unpackb(_read(path), use_list=False, strict_map_key=False)
                         found.append(Sibling(group, name, numbers))
         return found
 
     def _directory(self, *, create: bool = False) -> Path:
         path = self._path
         if create:
-            path.mkdir(0o700, exist_ok=True)
-        found = path.lstat()
+            with suppress(FileExistsError):
+                files.make_private_directory(str(path))
         # The name is predictable, so another user could have created the directory.
-        if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o077:
+        if not is_own_directory(path.lstat()):
             raise PermissionError(f"{path} is not a private directory of this user")
         return path
 
@@ -122,9 +122,18 @@ class SiblingSource:
             os.utime(path)
             return
         temporary = path.with_suffix(".tmp")
-        temporary.write_bytes(content)
-        temporary.replace(path)
+        temporary.unlink(missing_ok=True)  # an existing file would keep its permissions
+        with open(temporary, "xb", opener=files.open_file) as file:
+            file.write(content)
+        files.replace(str(temporary), str(path))
         self._written = content
+
+
+def _read(path: Path) -> bytes:
+    with open(path, "rb", opener=files.open_file) as file:
+        if not is_own_file(file.fileno()):
+            raise PermissionError(f"{path} is not a private file of this user")
+        return file.read()
 
 
 def _is_stale(path: Path) -> bool:

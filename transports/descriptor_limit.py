@@ -12,8 +12,12 @@ import math
 import os
 import sys
 
+from coord._platform.logs import Log
+
 if sys.platform != "win32":
     import resource
+
+_log = Log("coord.net")
 
 #: The file descriptors needed for a context and its first sockets.
 CONTEXT = 12
@@ -21,6 +25,9 @@ CONTEXT = 12
 BIND = 2
 #: The ROUTER's Unix socket is hidden while fewer than this many file descriptors are free.
 _FREE_MIN = 32
+#: The shares of the limit at which a member warns, and below which it is ready to warn again.
+_LOW_SHARE = 0.85
+_RECOVERED_SHARE = 0.5
 
 
 def descriptor_limit() -> float:
@@ -51,15 +58,40 @@ def has_spare_descriptors(newest: int, share: float = 0.25) -> bool:
 
 
 def descriptors_are_scarce() -> bool:
-    """Return whether the process is close to its file descriptor limit.
+    """Return whether the process is close to its file descriptor limit."""
+    limit = descriptor_limit()
+    return limit < math.inf and _in_use() >= limit - min(_FREE_MIN, limit // 8)
 
-    Usage is estimated from the lowest unused descriptor number.
-    """
+
+class LowDescriptorWarning:
+    """Warns when the process runs low on file descriptors. It warns again only after usage has fallen."""
+
+    def __init__(self) -> None:
+        self._has_warned = False
+
+    def check(self) -> None:
+        limit = descriptor_limit()
+        if limit == math.inf:
+            return
+        used = _in_use()
+        if used < limit * _RECOVERED_SHARE:
+            self._has_warned = False
+        elif used >= limit * _LOW_SHARE and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "This process is running out of file descriptors: at least %d of %d are in use. Its member may stop if "
+                "none is left. Raise the limit (ulimit -n, or LimitNOFILE in a systemd unit), or lower max_clients.",
+                used,
+                limit,
+            )
+
+
+def _in_use() -> float:
+    """Estimate how many file descriptors are open, from the lowest unused number."""
     try:
         lowest = _open_one()
     except OSError as error:
-        return error.errno in (errno.EMFILE, errno.ENFILE)
+        return descriptor_limit() if error.errno in (errno.EMFILE, errno.ENFILE) else 0
     with contextlib.suppress(OSError):
         os.close(lowest)
-    limit = descriptor_limit()
-    return limit < math.inf and lowest >= limit - min(_FREE_MIN, limit // 8)
+    return lowest

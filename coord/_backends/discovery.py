@@ -18,6 +18,7 @@ from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, 
 from coord._consensus.storage.files import OsFiles
 from coord._platform import startups
 from coord._platform.clock import clock
+from coord._platform.files import remove, sync
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord._platform.paths import expand_path
@@ -78,11 +79,11 @@ def _create_once(path: str, name: str) -> None:
             keep_owner(temporary, descriptor)
             file.write(f"{name}\n")
             file.flush()
-            os.fsync(descriptor)
+            sync(descriptor)
         with suppress(FileExistsError):
             os.link(temporary, path)
     finally:
-        os.unlink(temporary)
+        remove(temporary)
 
 
 def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResolver | None]:

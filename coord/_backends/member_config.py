@@ -273,9 +273,8 @@ def check_seeds(seeds: Sequence[str] | str, own: str, expect: int | None, join: 
     return Seeds(addresses, 0 if join else expect or len(addresses))
 
 
-def warn_about_listener(name: str, bind: str, dialled: str, clients: int, *, insecure: bool) -> None:
-    """Log warnings about the member's listening address and file descriptor limit. `dialled` is the address that other
-    members dial, and `clients` is the maximum number of clients."""
+def warn_about_listener(name: str, bind: str, dialled: str, *, insecure: bool) -> None:
+    """Log warnings about the member's listening address. `dialled` is the address that other members dial."""
     if insecure:  # logged at every start, and shown by a gauge
         _log.warning("%s: insecure: anyone who can connect to %s can read and write all data", name, bind)
     _check_dialled(name, bind, dialled)

@@ -85,11 +85,16 @@ class ControlClient:
         try:
             connection.settimeout(_MARGIN_SECONDS)
             connection.connect(target.sockaddr)
-            if target.port_file is not None:
-                authenticate(connection, target.port_file.key, _STATUS_SECONDS, is_server=False)
         except OSError as error:
             connection.close()
             raise Unreachable(self._connect_error(error)) from error
+        if target.port_file is not None:
+            try:
+                with self._translate_errors():
+                    authenticate(connection, target.port_file.key, _STATUS_SECONDS, is_server=False)
+            except BaseException:
+                connection.close()
+                raise
         return connection
 
     def __enter__(self) -> ControlClient:

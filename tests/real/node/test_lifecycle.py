@@ -82,22 +82,33 @@ def test_a_node_in_memory_leaves_no_thread_and_no_data() -> None:
 
 
 FEW_DESCRIPTORS = """
-import logging, resource, sys
+import logging, os, resource, sys, threading
 import coord
-logging.basicConfig()
-allowed = int(sys.argv[1])
-resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, allowed))
-coord.Node("a", bind="tcp://127.0.0.1:0", options=coord.Options(max_clients=200), registry=None).start().stop()
+warned = threading.Event()
+class Handler(logging.Handler):
+    def emit(self, record):
+        if "descriptors" in record.getMessage():
+            print(record.getMessage())
+            warned.set()
+logging.getLogger().addHandler(Handler())
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+with coord.Node("a", bind="tcp://127.0.0.1:0", registry=None) as node:
+    node.config["k"] = 1
+    print("started")
+    while not warned.wait(0.05):
+        while (newest := os.dup(1)) < 230:
+            pass
+        os.close(newest)
 """
 
 
-@pytest.mark.parametrize("allowed", [250, 300])
-def test_a_low_file_descriptor_limit_is_reported_at_the_start(allowed: int) -> None:
-    done = run(FEW_DESCRIPTORS, str(allowed))
+def test_a_low_file_descriptor_limit_is_reported_only_when_they_run_low() -> None:
+    done = run(FEW_DESCRIPTORS)
     assert done.returncode == 0, done.stderr
-    said = "can open 250 file descriptors, but max_clients=200 needs 300"
-    assert (said in done.stderr) is (allowed < 300)
-    assert ("ulimit -n 300" in done.stderr and "max_clients=150" in done.stderr) is (allowed < 300)
+    started, warning = done.stdout.splitlines()
+    assert started == "started"
+    assert "of 256 are in use" in warning
+    assert "ulimit -n" in warning
 
 
 @needs_proc

@@ -32,10 +32,10 @@ _RECOVERED_SHARE = 0.5
 
 def descriptor_limit() -> float:
     """Return how many file descriptors this process may open. Infinity means that sockets have no such limit."""
-    if sys.platform == "win32":
-        return math.inf
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return math.inf if limit == resource.RLIM_INFINITY else limit
+    if sys.platform != "win32":
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        return math.inf if limit == resource.RLIM_INFINITY else limit
+    return math.inf
 
 
 def check_free_descriptors(count: int) -> None:

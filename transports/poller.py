@@ -196,8 +196,8 @@ def _open_wake_fds() -> tuple[int, int]:
     if sys.platform == "linux" and hasattr(os, "eventfd"):
         fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         return fd, fd
-    assert sys.platform != "win32"
     read_fd, write_fd = os.pipe()
-    os.set_blocking(read_fd, False)
-    os.set_blocking(write_fd, False)
+    if sys.platform != "win32":  # which uses `_SocketEnds`
+        os.set_blocking(read_fd, False)
+        os.set_blocking(write_fd, False)
     return read_fd, write_fd

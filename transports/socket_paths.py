@@ -50,8 +50,9 @@ def find_socket(directory: str, name: str) -> str:
 
 
 def _user() -> int:
-    assert sys.platform != "win32", "port files are always in the data directory"
-    return os.getuid()
+    if sys.platform != "win32":
+        return os.getuid()
+    raise AssertionError("port files are always in the data directory")
 
 
 def _outside_name(directory: str, name: str) -> str:

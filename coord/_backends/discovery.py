@@ -173,14 +173,13 @@ def interface_addresses() -> list[str]:
 
     The list is empty on systems other than Linux.
     """
-    if sys.platform != "linux":
-        return []
-    packed = []
-    with ignoring(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            with ignoring(OSError):  # the interface has no IPv4 address
-                packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
-    with ignoring(OSError), open(_IPV6_ADDRESSES, "rb") as file:
-        packed += [bytes.fromhex(line[:32].decode()) for line in file]
+    packed: list[bytes] = []
+    if sys.platform == "linux":
+        with ignoring(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            for _, name in socket.if_nameindex():
+                with ignoring(OSError):  # the interface has no IPv4 address
+                    packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
+        with ignoring(OSError), open(_IPV6_ADDRESSES, "rb") as file:
+            packed += [bytes.fromhex(line[:32].decode()) for line in file]
     found = dict.fromkeys(map(ipaddress.ip_address, packed))
     return [str(address) for address in found if not address.is_loopback and not address.is_link_local]

@@ -16,6 +16,7 @@ from typing import Any, Literal, cast
 from coord._backends.dns_seeds import DnsResolver, parse_dns
 from coord._backends.member_config import check_group
 from coord._backends.metric_readers import ClientReader, WorkerReader
+from coord._backends.own_process import identify
 from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
@@ -34,7 +35,6 @@ from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
 from coord._platform import forks, shutdown, startups
 from coord._platform.clock import clock
-from coord._platform.processes import this_process
 from coord._platform.strings import shortened
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
@@ -62,6 +62,9 @@ class ClientBackend:
     """Implements `coord._features.backend.Backend`."""
 
     stop_seconds = shutdown.STOP_SECONDS
+    #: Whether others may end the session as soon as this process dies. A command clears this before it starts: its
+    #: program may outlive it, so its locks must last until the lease expires.
+    is_watched = True
     #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
     _keyless_peer = ""
     #: Name of the member that the processes of this host share, if they do: see `coord.open`.
@@ -304,7 +307,7 @@ class ClientBackend:
             rng=rng,
             now=loop.clock(),
         )
-        remote.connection.process = this_process()
+        remote.connection.process = identify(loop) if self.is_watched else None
         return remote
 
 

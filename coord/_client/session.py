@@ -67,7 +67,8 @@ class OwnSession:
         self._context = context
         self._options = context.options
         self._rng = rng
-        self._instance = rng.getrandbits(63) | 1
+        #: Recorded in each of this engine's sessions.
+        self.instance = rng.getrandbits(63) | 1
         self._alone = alone
         self.lease = Lease(context.numbering.session, context.options)
         self.is_open = False
@@ -122,7 +123,7 @@ class OwnSession:
         self._replaces = self._context.machine.session_of(self._context.identity.name) or self._replaces
         ttl = int(self._options.session_ttl * NANOSECONDS)
         name = self._context.identity.name
-        opening = commands.open_session(self.lease.session, name, self._instance, ttl, self._replaces, self._alone)
+        opening = commands.open_session(self.lease.session, name, self.instance, ttl, self._replaces, self._alone)
         return [encode_entry(opening)]
 
     def opened(self, reply: replies.Reply) -> None:

@@ -1,39 +1,66 @@
-"""Detects when a local client process exits, so that its locks and keys are released immediately.
+"""Detects when a process on this machine exits, so that its locks and keys are released immediately.
 
 An unresponsive client on another machine may just be slow, so the group waits for its session to expire. For a local
-process, the member can be certain. It holds a pidfd, which becomes readable when the process exits for any reason, and
-which never refers to a later process with the same pid. `coord._member.clients.dead_owners` handles the exit.
+process there can be proof: its process id is vacant, or belongs to a later process. That requires knowing that the id
+is valid here. On Linux, /proc gives the boot and the pid namespace. Without /proc, a `ProcessLock` shows it.
+
+Exits are polled. Where Python has `os.pidfd_open`, a member is also woken by them.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Iterable
+import sys
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
-from coord._platform.interrupts import reraise_interrupt
+from coord._platform import files, process_locks
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
+from coord._platform.process_locks import ProcessLock
+
+if sys.platform == "win32":
+    from coord._platform.windows_processes import is_vacant
+else:
+
+    def is_vacant(pid: int) -> bool:
+        """Return whether definitely no running process has this id."""
+        try:
+            os.getpgid(pid)
+        except (OSError, OverflowError) as error:
+            reraise_interrupt(error)
+            return isinstance(error, ProcessLookupError)
+        return False
+
 
 _log = Log("coord.session")
 
-#: Maximum number of processes that one member watches. Each uses a file descriptor in the member's process.
+#: Seconds between two polls. A loop polls when it wakes for other work, but no more often than this.
+POLL_SECONDS_MIN = 0.1
+#: While a polled process uses a lock, the loop wakes after this many seconds. Default renewals wake it sooner.
+POLL_SECONDS_MAX = 1.25
+#: Maximum number of file descriptors that one member uses to watch processes. It polls any further processes.
 WATCHED_MAX = 256
 #: The number of stale rows that triggers a rewrite of the registry file, and the maximum number of bytes read from it.
 _ROWS_MORE = 256
 _FILE_BYTES_MAX = 1 << 20
-#: The index of the start time (clock ticks since boot) in /proc/PID/stat, counted after the parenthesized name.
+#: Indexes in /proc/PID/stat, counted after the parenthesized name. The start time is in clock ticks since boot.
+_STATE = 0
+_THREADS = 17
 _STARTED = 19
+#: The `host` of a process without /proc.
+_BY_LOCK = "lock"
 
 
 class ProcessIdentity(NamedTuple):
     """Uniquely identifies a process, even across reboots and pid reuse."""
 
-    #: The boot id and the pid namespace. Each container has its own namespace.
+    #: The boot id and the pid namespace. Each container has its own namespace. Without /proc, it is `_BY_LOCK`.
     host: str
     pid: int
-    #: The start time, which distinguishes processes that reuse a pid.
+    #: The start time, which distinguishes processes that reuse a pid. Without /proc, it is the number of a lock.
     started: int
 
 
@@ -46,6 +73,71 @@ def this_process() -> ProcessIdentity | None:
         return None
 
 
+def publish(number: int) -> tuple[ProcessIdentity, ProcessLock]:
+    """Return an identity for this process, which `look_up(number)` finds on this machine until the lock is released.
+
+    `number` must be random, and below 2**63.
+    """
+    process = this_process() or ProcessIdentity(_BY_LOCK, os.getpid(), number)
+    return process, ProcessLock(str(number), " ".join(map(str, process)))
+
+
+def look_up(number: int) -> ProcessIdentity | None:
+    """Return the running or dead process that called `publish(number)` on this machine, if any."""
+    if (record := process_locks.read(str(number))) is not None:
+        with ignoring(ValueError):
+            host, pid, started = record.content.split()
+            return ProcessIdentity(host, int(pid), int(started))
+    return None
+
+
+def is_abandoned(number: int) -> bool:
+    """Return whether the lock of `publish(number)` has become free without a call of `release`."""
+    record = process_locks.read(str(number))
+    return record is not None and not record.is_held
+
+
+def is_local(process: ProcessIdentity) -> bool:
+    """Return whether `has_exited` can ever be true for the process."""
+    if process.host == _BY_LOCK:
+        record = _lock_of(process)
+        return record is not None and record.is_of_this_boot
+    with ignoring(OSError, ValueError):
+        return process.host == _host()
+    return False
+
+
+def is_running(process: ProcessIdentity) -> bool:
+    """Return whether the process is definitely running on this system now."""
+    if process.host == _BY_LOCK:
+        record = _lock_of(process)
+        return record is not None and record.is_held
+    with ignoring(OSError, ValueError, IndexError):
+        return process.host == _host() and _started(process.pid) == process.started
+    return False
+
+
+def has_exited(process: ProcessIdentity) -> bool:
+    """Return whether the process, which must have been running on this machine, has definitely exited."""
+    if process.host == _BY_LOCK:
+        # The id of a live process is vacant in another pid namespace, and its lock is free if it closed the file.
+        return is_vacant(process.pid) and is_local(process) and is_abandoned(process.started)
+    with ignoring(OSError, ValueError, IndexError):
+        return (is_vacant(process.pid) or _is_replaced_or_zombie(process)) and is_local(process)
+    return False
+
+
+def _lock_of(process: ProcessIdentity) -> process_locks.Record | None:
+    record = process_locks.read(str(process.started))
+    return record if record is not None and record.content == " ".join(map(str, process)) else None
+
+
+def _is_replaced_or_zombie(process: ProcessIdentity) -> bool:
+    fields = _status(process.pid)
+    # A process also shows as a zombie if only its main thread has exited.
+    return int(fields[_STARTED]) != process.started or (fields[_STATE] == b"Z" and int(fields[_THREADS]) <= 1)
+
+
 def open_process(process: ProcessIdentity) -> int:
     """Return a file descriptor that becomes readable once all threads of the process have exited.
 
@@ -55,7 +147,7 @@ def open_process(process: ProcessIdentity) -> int:
     """
     if process.host != _host() or not hasattr(os, "pidfd_open"):
         raise PermissionError(errno.EPERM, "The process is on another system, or pidfd_open is unavailable")
-    fd = os.pidfd_open(process.pid)
+    fd: int = os.pidfd_open(process.pid)
     try:
         started = _started(process.pid)
     except (OSError, ValueError, IndexError):
@@ -67,24 +159,28 @@ def open_process(process: ProcessIdentity) -> int:
 
 
 def may_be_alive(process: ProcessIdentity) -> bool:
-    """Return False if the process has definitely exited. Raises OSError if this system cannot determine that."""
+    """Return False if the process has exited or released its lock. Raises OSError if that cannot be determined."""
+    if process.host == _BY_LOCK:
+        return is_running(process)
     if process.host.partition("/")[0] != _host().partition("/")[0]:
         return False  # it ran before the last reboot
-    try:
-        os.close(open_process(process))
-    except OSError as error:
-        return not isinstance(error, ProcessLookupError)
-    return True
+    return not has_exited(process)
 
 
 def _host() -> str:
+    if os.readlink("/proc/self") != str(os.getpid()):
+        raise PermissionError(errno.EPERM, "/proc shows another pid namespace")
     with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
         return f"{file.read().strip()}/{os.stat('/proc/self/ns/pid').st_ino}"
 
 
 def _started(pid: int) -> int:
+    return int(_status(pid)[_STARTED])
+
+
+def _status(pid: int) -> list[bytes]:
     with open(f"/proc/{pid}/stat", "rb") as file:
-        return int(file.read().rpartition(b")")[2].split()[_STARTED])
+        return file.read().rpartition(b")")[2].split()
 
 
 class ProcessRegistry:
@@ -111,6 +207,10 @@ class ProcessRegistry:
         """Return the names of the session owners that run in `process`."""
         return [owner for owner, other in self._rows.items() if other == process]
 
+    def owners_in(self, processes: Container[ProcessIdentity]) -> list[str]:
+        """Return the names of the session owners that run in any of `processes`."""
+        return [owner for owner, process in self._rows.items() if process in processes]
+
     def add(self, owner: str, process: ProcessIdentity) -> None:
         self._rows[owner] = process
         if self._written > 2 * len(self._rows) + _ROWS_MORE:
@@ -131,9 +231,9 @@ class ProcessRegistry:
             return
         lines = [" ".join(map(str, (*self._rows[owner], owner))) + "\n" for owner in owners]
         self._written += len(lines)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_TRUNC if mode == "w" else os.O_APPEND)
+        flags = os.O_WRONLY | os.O_CREAT | files.NO_FOLLOW | (os.O_TRUNC if mode == "w" else os.O_APPEND)
         try:
-            with open(os.open(self._path, flags, 0o600), mode, encoding="utf-8") as file:
+            with open(files.open_file(self._path, flags), mode, encoding="utf-8", newline="") as file:
                 keep_owner(self._path, file.fileno())
                 file.write("".join(lines))
         except OSError as error:
@@ -170,8 +270,8 @@ class ExitWatcher:
         unregisters it. `died` is called once for each process that exits."""
         self._watch, self._forget, self._died = watch, forget, died
         self._watched: dict[ProcessIdentity, int] = {}
-        own = this_process()
-        self._host = own.host if own is not None else None
+        #: The watched processes whose exit only `poll` detects.
+        self.polled: set[ProcessIdentity] = set()
 
     def is_running(self, process: ProcessIdentity) -> bool:
         """Return whether the process is definitely running on this system now.
@@ -179,30 +279,31 @@ class ExitWatcher:
         Only a process that was seen alive may later be declared dead. Virtual machines cloned from a running image
         share their boot id and pid namespace, so a process on one clone can appear dead on the other.
         """
-        try:
-            return process.host == self._host and _started(process.pid) == process.started
-        except (OSError, ValueError, IndexError):
-            return False
+        return is_running(process)
 
     def watch(self, process: ProcessIdentity) -> None:
         """Watch a process, and report when it exits. Idempotent.
 
         A member on this machine must have seen the process alive.
         """
-        if process in self._watched or process.pid == os.getpid() or len(self._watched) >= WATCHED_MAX:
+        if process in self._watched or process in self.polled or process.pid == os.getpid():
             return
-        try:
-            fd = open_process(process)
-        except ProcessLookupError:
+        if has_exited(process):
             self._died(process)
             return
-        except (OSError, ValueError, OverflowError) as error:
-            _log.debug(
-                "Cannot watch process %d, so its sessions will expire normally if it dies: %s", process.pid, error
-            )
-            return
-        self._watched[process] = fd
-        self._watch(fd, lambda: self._end(process))
+        if len(self._watched) < WATCHED_MAX:
+            with ignoring(OSError, ValueError, OverflowError):
+                self._watched[process] = open_process(process)
+        if process in self._watched:
+            self._watch(self._watched[process], lambda: self._end(process))
+        else:
+            self.polled.add(process)
+
+    def poll(self) -> None:
+        """Report the exits of the processes in `polled`."""
+        for process in list(self.polled):
+            if process in self.polled and has_exited(process):
+                self._end(process)
 
     def _end(self, process: ProcessIdentity) -> None:
         self.unwatch(process)
@@ -210,6 +311,7 @@ class ExitWatcher:
 
     def unwatch(self, process: ProcessIdentity) -> None:
         """Stop watching the process. Idempotent."""
+        self.polled.discard(process)
         fd = self._watched.pop(process, -1)
         if fd >= 0:
             self._forget(fd)

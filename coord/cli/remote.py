@@ -17,7 +17,7 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import set_backend
+from coord._features.coordinator import backend_of, set_backend
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.options import Options
@@ -28,16 +28,12 @@ _START_SECONDS, _END_SECONDS = 10.0, 1.0
 _START_SECONDS_MIN = 2.0
 
 
-class _UnwatchedBackend(ClientBackend):
-    """A client whose process the member does not monitor.
-
-    Its locks last until its lease expires, and by then its programs have been killed. If the member detected its death,
-    the locks would be released immediately, while the programs might still be running.
-    """
+class _CommandBackend(ClientBackend):
+    """A client that does not log the problems that the command handles."""
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
-        remote.connection.process, remote.connection.logs_move = None, False
+        remote.connection.logs_move = False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 
@@ -63,7 +59,10 @@ def start_client(settings: Settings, timeout: float | None) -> Client:
         with settings.naming_sources():
             client = Client(settings.addresses, group=settings.group, name=name, keys=keys, options=options)
         if not is_store:
-            set_backend(client, _UnwatchedBackend(client, settings.addresses, name=name, keys=keys))
+            set_backend(client, _CommandBackend(client, settings.addresses, name=name, keys=keys))
+        backend = backend_of(client)
+        assert isinstance(backend, ClientBackend)
+        backend.is_watched = False
         return client
 
     seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)

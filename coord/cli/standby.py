@@ -109,6 +109,7 @@ class _StandbyHost(Host):
 
 class _StandbyBackend(SharedBackend):
     _host_class = _StandbyHost
+    is_watched = False
 
     def __init__(self, client: Client, config: MemberConfig) -> None:
         super().__init__(client, config, mode="thread", healthcheck=None, cache=(), process=f"{_PREFIX}{os.getpid()}")
@@ -122,8 +123,7 @@ class _StandbyBackend(SharedBackend):
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
         remote = super()._build(loop, rng)
-        # If this process is killed, its program may run a little longer, so its locks must last until the lease ends.
-        remote.connection.process, remote.connection.logs_move = None, False
+        remote.connection.logs_move = False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote
 

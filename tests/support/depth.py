@@ -49,8 +49,6 @@ NEWEST = [
         "postgres/test_forks.py",
     )
 ]
-#: These tests need the immediate failover of `os.pidfd_open`, which conda-forge's builds of Python lack.
-NEEDS_PIDFD = [TESTS / "real/frameworks" / name for name in ("test_celery.py", "test_gunicorn.py")]
 #: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
 COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": [TESTS / "real/serving"]}
 
@@ -82,7 +80,7 @@ def _depth_of(item: pytest.Item) -> str:
         return "quick"
     if _is_listed(item.path, "oldest") and item.get_closest_marker("oldest"):
         return "oldest"
-    return "newest" if _is_listed(item.path, "newest") and item.path not in NEEDS_PIDFD else "rest"
+    return "newest" if _is_listed(item.path, "newest") else "rest"
 
 
 @cache

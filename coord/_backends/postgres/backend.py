@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Literal, cast
 
 from coord._backends.client import ClientBackend
+from coord._backends.own_process import publish_during
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
 from coord._backends.postgres.engine import PostgresEngine
@@ -109,6 +110,9 @@ class PostgresBackend(ClientBackend):
                 now=loop.clock(),
             )
             engine.own.outage = self._outage
+            engine.watch_neighbours()
+            if self.is_watched:
+                publish_during(loop, engine.own.instance)
             return engine
 
         return Loop(caller.name, cast(Transport, connection), build, beat=caller.options.keepalive)

@@ -10,6 +10,7 @@ from coord._backends.postgres import link as links
 from coord._backends.postgres.applier import Applier, Process
 from coord._backends.postgres.body import Body
 from coord._backends.postgres.link import Link
+from coord._backends.postgres.neighbours import Neighbours
 from coord._backends.postgres.pending import Pending
 from coord._backends.postgres.rejections import Rejections
 from coord._client.proposals import Outbox
@@ -38,6 +39,7 @@ class Composer:
         self._wall_clock = wall_clock
         self._rng = rng
         self._rejections = Rejections(process, applier)
+        self.neighbours: Neighbours | None = None
         # Work for the next request.
         self.outbox = Outbox(lambda: 0, math.inf, process.options.max_batch_bytes)
         self.reads: list[Read] = []
@@ -81,7 +83,8 @@ class Composer:
 
     def deadline(self) -> float:
         """Return when a request is due even without new work."""
-        return min(self._applier.silence.due, self._tick_at(), self._poll_at())
+        due = min(self._applier.silence.due, self._tick_at(), self._poll_at())
+        return due if self.neighbours is None else min(due, self.neighbours.due)
 
     def _tick_at(self) -> float:
         """Return when to append a row so that a timer of the state machine runs."""
@@ -110,6 +113,9 @@ class Composer:
             self._silent += applier.silence.expired(applier.state, now)
         checks_writes = self._rejections.answer()
         commands = [] if checks_writes else self._take_commands()
+        if self.neighbours is not None and not checks_writes:
+            # These come first, so that an attempt in the same row finds the lock free.
+            commands = self.neighbours.closings(applier.state.machine, now) + commands
         appends = bool(commands or self._must_renew() or self._silent or applier.is_in_doubt) or now >= self._tick_at()
         listen = (self._process.identity.fingerprint, session) if link.listens and self._listening != session else ()
         save = applier.upload.steps.popleft() if applier.upload and applier.upload.steps else None

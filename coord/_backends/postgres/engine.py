@@ -16,6 +16,7 @@ from coord._backends.postgres.applier import Applier
 from coord._backends.postgres.composer import Composer
 from coord._backends.postgres.lifecycle import Lifecycle, Phase
 from coord._backends.postgres.link import Link, Page
+from coord._backends.postgres.neighbours import Neighbours
 from coord._backends.postgres.state import LogState
 from coord._client.age import Age
 from coord._client.base import EngineBase
@@ -78,6 +79,10 @@ class PostgresEngine(EngineBase):
         self.outbox = self._composer.outbox
         self._lifecycle = Lifecycle(link, options, background, rng, now)
         self._housekeeping_due = now
+
+    def watch_neighbours(self) -> None:
+        """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
+        self._composer.neighbours = Neighbours(self.own.instance)
 
     # -- queries, for any thread
 

@@ -188,6 +188,11 @@ def close_session(session: int, sequence: int, low_water: int) -> bytes:
     return pack((CLOSE_SESSION, session, sequence, low_water))
 
 
+def close_dead_session(session: int) -> bytes:
+    """End the session of a dead process, with a sequence number higher than any that the process can have used."""
+    return close_session(session, SIGNED_MAX, SIGNED_MAX - 1)
+
+
 def put(
     session: int,
     sequence: int,

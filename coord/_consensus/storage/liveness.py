@@ -2,7 +2,7 @@
 
 The directory's own lock is not enough, because a process can release the directory and still finish work that it
 started. A process ID is not enough either: exec keeps the ID, and a restarted container numbers its processes
-differently. The kernel releases these locks when the process exits or calls exec, and never earlier.
+differently. The kernel releases these locks when the process exits, calls exec or closes the file.
 
 A copy of a lock file is unlocked even while the process lives. Each file therefore contains a stamp: the boot, device
 and inode on which it was locked. No other file can have that stamp while the process keeps the original open.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import random
+from collections.abc import Container
 from enum import Enum, auto
 
 from coord._consensus.storage.directory import boot_id
@@ -30,6 +31,9 @@ _VERSION_IF_EMPTY = 2
 #: The size of the version field, which is all that older releases read, and the maximum size of the stamp after it.
 _VERSION_BYTES, _STAMP_BYTES = 8, 160
 
+#: The unreleased locks that were acquired since the last exec, as (pid, directory, name).
+_acquired: set[tuple[int, str, str]] = set()
+
 
 class LivenessLock:
     """A liveness lock, acquired on construction and held until `release`, exit or exec.
@@ -44,6 +48,11 @@ class LivenessLock:
         version: for a worker, the newest protocol version that it supports.
         """
         self._pid = os.getpid()
+        self._key = self._pid, directory, name
+        # If this process has closed its file descriptors, its free locks would look like those from before an exec.
+        for key in _acquired.copy():
+            if key[:2] == self._key[:2] and not is_held(directory, key[2]):
+                _acquired.discard(key)
         self._path = f"{directory}/{PREFIX}{name}"
         self._files, self._descriptor = Descriptors(), -1
         try:
@@ -55,6 +64,7 @@ class LivenessLock:
             self._unlock()
             reraise_interrupt(error)
             return
+        _acquired.add(self._key)
         field = b"" if version is None else b"%d\n" % version
         with ignoring(OSError):  # on a full disk this process counts as one of an older release, which is safe
             write_at(self._descriptor, field.ljust(_VERSION_BYTES) + _stamp(self._descriptor), 0)
@@ -63,6 +73,7 @@ class LivenessLock:
         """Release the lock. Call this only after all work that this process started has finished. Idempotent."""
         if self._descriptor >= 0 and os.getpid() == self._pid:
             _remove(self._path)
+        _acquired.discard(self._key)
         self._unlock()
 
     def _unlock(self) -> None:
@@ -161,10 +172,11 @@ def versions_below(directory: str, limit: int) -> set[int]:
     return versions
 
 
-def sweep(directory: str) -> None:
-    """Remove all lock files that no process holds."""
+def sweep(directory: str, keep: Container[str] = ()) -> None:
+    """Remove all lock files that no process holds, except those named in `keep`."""
     for name in _names(directory):
-        _probe(directory, name)
+        if name not in keep:
+            _probe(directory, name)
 
 
 def _names(directory: str) -> list[str]:

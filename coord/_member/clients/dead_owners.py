@@ -10,6 +10,7 @@ would do: they end its session once no program relies on it, and monitor the pro
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -18,7 +19,7 @@ from typing import NamedTuple
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.directory import belongs_to
-from coord._consensus.storage.liveness import is_dead, sweep
+from coord._consensus.storage.liveness import exists, is_dead, sweep
 from coord._consensus.storage.position import may_be_outdated
 from coord._consensus.wire.client_messages import Alive
 from coord._consensus.wire.frame import Identity
@@ -29,7 +30,16 @@ from coord._member.clients.connections import AttachedClient
 from coord._member.snapshots import Background
 from coord._member.state import ReplicaState
 from coord._platform.logs import Log
-from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, attached, this_process
+from coord._platform.processes import (
+    POLL_SECONDS_MAX,
+    POLL_SECONDS_MIN,
+    ExitWatcher,
+    ProcessIdentity,
+    ProcessRegistry,
+    attached,
+    is_local,
+    this_process,
+)
 
 _log = Log("coord.session")
 
@@ -37,6 +47,8 @@ _log = Log("coord.session")
 CLIENTS = "clients"
 #: Seconds for which ending a dead owner's session is retried. This is the maximum session TTL.
 _RETRY_SECONDS = 300.0
+#: The maximum number of dead owners that are remembered. The session of an earlier one expires normally.
+_OWNERS_MAX = 1024
 #: Heartbeats until the close is proposed again, because a failing leader may lose a proposal.
 _RETRY_HEARTBEATS = 4
 #: Seconds between announcements of this member's process to the others, some of which may have restarted since.
@@ -89,29 +101,56 @@ class DeadOwners:
         self._announced_session, self._announce_at = 0, 0.0
         #: The time to give up and the time of the next attempt, by (owner, session). Session 0 matches any session.
         self._owners: dict[tuple[str, int], list[float]] = {}
+        self._polled_at = -math.inf
+        #: When `poll` must be called, even if the member has no other work.
+        self.due = math.inf
 
     def __len__(self) -> int:
         return len(self._owners)
 
+    def _session_of(self, owner: str, only: int) -> int:
+        session = self._replica.machine.session_of(owner)
+        return session if only in (0, session) else 0
+
     def watch(
-        self, deaths: ExitWatcher, background: Background, directory: str | None, own_session: Callable[[], int]
+        self,
+        deaths: ExitWatcher,
+        background: Background,
+        directory: str | None,
+        own_session: Callable[[], int],
+        process: ProcessIdentity | None = None,
     ) -> None:
         """Start monitoring processes for exit. This includes the clients that were attached to this member before it
         restarted, because they may have died in the meantime.
 
         `directory` is the absolute path of the member's data directory. If it is None, nothing is announced to other
-        members. `own_session` returns the member's open session, or 0 if there is none."""
+        members. `own_session` returns the member's open session, or 0 if there is none. `process` is the
+        identity to announce."""
         self._deaths, self._background, self._own_session = deaths, background, own_session
         self._attached = ProcessRegistry(os.path.join(directory, CLIENTS) if directory is not None else None)
-        process = this_process()
-        self._directory, self._boot = directory, _boot_of(process)
+        self._directory = directory
+        self._boot = _boot_of(this_process())
         if directory is not None and process is not None:
             self._announcement = process.pid, process.started, f"{process.host} {directory}"
-        for process in self._attached.begin():
-            self._end_earlier_sessions(process)
-            deaths.watch(process)
         if directory is not None:
-            sweep(directory)
+            self._resume(deaths, directory)
+
+    def _resume(self, deaths: ExitWatcher, directory: str) -> None:
+        """Monitor the processes that were attached to the member's previous run."""
+        recorded = self._attached.begin()
+        # A running process without its liveness lock may just have closed the file. After an exec, it attaches again.
+        running = set(filter(deaths.is_running, recorded))
+        for process in recorded - running:
+            self._end_earlier_sessions(process)
+        sweep(directory, keep={owner.rpartition("~")[2] for owner in self._attached.owners_in(running)})
+        for process in recorded:
+            if is_local(process):
+                deaths.watch(process)
+                continue
+            # Only a liveness lock can ever prove the exit of a process from another boot or container.
+            for owner in self._attached.of(process):
+                if not exists(directory, owner.rpartition("~")[2]):
+                    self._attached.remove(owner)
 
     # -- clients
 
@@ -241,26 +280,46 @@ class DeadOwners:
         `session` to end only that session."""
         now = self._replica.now
         self._owners.setdefault((owner, session), [now + _RETRY_SECONDS, max(now, not_before)])
-        self.housekeep()
+        if len(self._owners) > _OWNERS_MAX:
+            del self._owners[next(iter(self._owners))]
+        self._close_sessions()
 
     def housekeep(self) -> None:
-        """Propose closing the sessions of dead owners, and announce this member's process to the other members. Called
-        once per heartbeat, and whenever a monitored process dies."""
-        replica = self._replica
-        now = replica.now
+        """Poll for exits, propose closing the sessions of dead owners, and announce this member's process to the other
+        members. Called at most once per heartbeat."""
+        self.poll()
         if self._disconnected:
             self._release_disconnected()
+        if self._replica.core.leader is not None:
+            self._announce()
+        self._close_sessions()
+
+    def poll(self) -> None:
+        """Check the processes whose exit does not wake the member, and update `due`."""
+        deaths = self._deaths
+        now = self._replica.now
+        if deaths is None or now < self._polled_at + POLL_SECONDS_MIN:
+            return
+        self._polled_at = now
+        self.due = math.inf
+        if deaths.polled:
+            deaths.poll()
+            machine = self._replica.machine
+            sessions = filter(None, map(machine.session_of, self._attached.owners_in(deaths.polled)))
+            if any(machine.sessions[session].requests for session in sessions):
+                self.due = now + POLL_SECONDS_MAX
+
+    def _close_sessions(self) -> None:
+        replica = self._replica
+        now = replica.now
         if replica.core.leader is None:
             return
-        self._announce()
         for (owner, only), times in list(self._owners.items()):
-            session = replica.machine.session_of(owner)
-            if session and only in (0, session) and now >= times[1]:
+            session = self._session_of(owner, only)
+            if session and now >= times[1]:
                 times[1] = now + _RETRY_HEARTBEATS * replica.options.heartbeat
                 _log.info("%s: ending the session of %s because its process has died", replica.identity.name, owner)
-                # Use a sequence number higher than any that the owner can have used.
-                most = commands.SIGNED_MAX
-                replica.outbox.add(encode_entry(commands.close_session(session, most, most - 1)))
+                replica.outbox.add(encode_entry(commands.close_dead_session(session)))
             elif now >= times[0]:
                 del self._owners[owner, only]
 

@@ -11,11 +11,14 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from statistics import median
+from types import SimpleNamespace
 
 import pytest
 
 import coord
+from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.client_messages import Alive
+from coord._member.clients import dead_owners
 from coord._member.clients.connections import AttachedClient
 from coord._platform import processes
 from coord._platform.clock import clock
@@ -110,7 +113,7 @@ def test_the_lock_is_released_if_its_holder_disconnected_before_exiting(tmp_path
 
 FAR = """
 import sys, coord, coord._backends.client
-coord._backends.client.this_process = lambda: None
+coord._backends.client.ClientBackend.is_watched = False
 client = coord.connect(sys.argv[1], options=coord.Options(session_ttl=0.8))
 client.lock("far", fenced=True).acquire()
 print("ready", flush=True)
@@ -138,6 +141,8 @@ def test_a_short_session_releases_the_lock_of_a_remote_process() -> None:
 # ---------------------------------------------------------------------------------------------------------------------
 # Exit notifications from the operating system.
 
+needs_pidfd = pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="platform: needs os.pidfd_open")
+
 
 class Watched:
     """An `ExitWatcher` with a fake poller. Records the reported exits."""
@@ -158,6 +163,7 @@ def sleeper() -> tuple[subprocess.Popen[bytes], ProcessIdentity]:
     return child, ProcessIdentity(own.host, child.pid, started)
 
 
+@needs_pidfd
 def test_the_exit_watcher_reports_only_dead_local_processes() -> None:
     child, process = sleeper()
     watched = Watched()
@@ -188,6 +194,7 @@ def test_the_exit_watcher_reports_only_dead_local_processes() -> None:
     assert not watched.ready and len(os.listdir("/proc/self/fd")) == descriptors - 1
 
 
+@needs_pidfd
 def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) -> None:
     """As with hidepid=2, or ProtectProc=invisible of systemd."""
     child, process = sleeper()
@@ -196,7 +203,7 @@ def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) 
         raise FileNotFoundError(pid)
 
     watched = Watched()
-    monkeypatch.setattr(processes, "_started", hidden)
+    monkeypatch.setattr(processes, "_status", hidden)
     watched.deaths.watch(process)
     assert not watched.dead and len(watched.ready) == 1
     child.kill()
@@ -268,3 +275,48 @@ def test_the_process_registry_survives_a_restart_and_stays_small(tmp_path: Path)
     assert path.stat().st_size < 20_000
     assert ProcessRegistry(str(path)).begin() == {one, other}
     assert path.stat().st_mode & 0o077 == 0
+
+
+def test_the_records_of_dead_processes_stay_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dead_owners, "_OWNERS_MAX", 3)
+    own = this_process()
+    rows = [f"{host} {(1 << 22) + n} 1 w~{len(host)}{n}\n" for n in range(9) for host in (own.host, "earlier/1")]
+    (tmp_path / "clients").write_text("".join(rows))
+    owners = resumed(tmp_path)
+    assert len(owners) == 3 and not owners._attached._rows
+
+
+def test_closing_a_liveness_lock_is_not_taken_for_an_exec(tmp_path: Path) -> None:
+    own = this_process()
+    (tmp_path / "clients").write_text(f"{own.host} {own.pid} {own.started} w~1\n")
+    LivenessLock(str(tmp_path), "1")._unlock()
+    owners = resumed(tmp_path)
+    assert not len(owners)
+    second = LivenessLock(str(tmp_path), "2")
+    owners.alive(SimpleNamespace(name="w~2", process=None), Alive(*own))
+    second.release()
+    assert not len(owners)
+
+
+def test_a_member_wakes_to_poll_only_for_a_process_with_a_lock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "WATCHED_MAX", 0)
+    child, process = sleeper()
+    owners = resumed(tmp_path)
+    owners.alive(SimpleNamespace(name="w~1", process=None), Alive(*process))
+    replica = owners._replica
+    due = []
+    for requests in ((), (1,)):
+        replica.machine = SimpleNamespace(session_of=lambda owner: 1, sessions={1: SimpleNamespace(requests=requests)})
+        replica.now += 1
+        owners.poll()
+        due.append(owners.due - replica.now)
+    child.kill()
+    child.communicate()
+    assert due == [float("inf"), processes.POLL_SECONDS_MAX]
+
+
+def resumed(directory: Path) -> dead_owners.DeadOwners:
+    """Return the `DeadOwners` of a fake member that has just started in `directory`."""
+    owners = dead_owners.DeadOwners(SimpleNamespace(now=0.0, core=SimpleNamespace(leader=None)))
+    owners.watch(ExitWatcher(print, print, owners.on_process_death), print, str(directory), int)
+    return owners

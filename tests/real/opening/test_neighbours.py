@@ -132,7 +132,9 @@ class Witness:
             machine=SimpleNamespace(session_of=lambda owner: self.sessions.get(owner, 0), protocol=2),
             outbox=SimpleNamespace(add=self.proposed.append),
         )
-        deaths: Any = SimpleNamespace(is_running=lambda process: True, watch=lambda process: None, unwatch=print)
+        deaths: Any = SimpleNamespace(
+            is_running=lambda process: True, watch=lambda process: None, unwatch=print, polled=()
+        )
         self.owners = DeadOwners(self.replica)
         self.owners.watch(deaths, lambda task: task()(), None, int)
 

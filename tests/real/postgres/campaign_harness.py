@@ -69,13 +69,15 @@ class WorkerProcess(ScriptProcess):
 
 
 class Deployment(ExitStack):
-    def __init__(self, server, directory, *, short_gate=False, skew=0.0, **options):
+    def __init__(self, server, directory, *, short_gate=False, skew=0.0, machines=3, **options):
         """Use the running `server`. `options` are the workers' `coord.Options`.
 
-        The workers' wall clocks are alternately `skew` seconds ahead and behind.
+        The workers' wall clocks are alternately `skew` seconds ahead and behind. The workers take turns on
+        `machines` simulated machines. If that is None, each has its own.
         """
         super().__init__()
         self._skew = skew
+        self._machines = machines
         self.server, self.directory, self._short_gate, self._options = server, directory, short_gate, options
         self.workers, self.faults = [], 0
         #: Intervals of `clock()` whose commits the database itself may have lost.
@@ -96,6 +98,7 @@ class Deployment(ExitStack):
             self.pooler = self.enter_context(PgBouncer(self._pooler_link.port))
         name, port = f"w{len(self.workers)}", (self.pooler if pooled else self.server).port
         settings = {"options": {**self._options, **options}, "short_gate": self._short_gate}
+        settings["machine"] = len(self.workers) % self._machines if self._machines else len(self.workers)
         skew = -self._skew if len(self.workers) % 2 else self._skew
         worker = WorkerProcess(name, self.directory, port, pooled, is_older, skew, **settings)
         self.callback(worker.close)

@@ -1,4 +1,4 @@
-"""A single attempt on the lock of a holder that died while no other process was running."""
+"""A single attempt on the lock of a holder that died on another machine while no other process was running."""
 
 import subprocess
 import sys
@@ -17,9 +17,10 @@ os._exit(0)
 """
 
 
-def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch):
+def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch, tmp_path):
     monkeypatch.setattr(applier, "_REATTEMPT_SECONDS", MAX_WAIT)  # the time for the retry that follows the lease
     subprocess.run([sys.executable, "-c", _HOLDER, url, group, str(_TTL)], check=True, timeout=2 * MAX_WAIT)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))  # hides the holder's lock file
     time.sleep(_TTL + 0.5)  # the TTL must pass while no process runs
     here = connect(options=coord.Options(default_timeout=_TTL - 2))
     assert here.lock("x").acquire(blocking=False) is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import random
 import threading
 import time
@@ -25,8 +26,12 @@ _KEY_SECONDS = 4
 
 
 class Worker:
-    def __init__(self, name, options, url, directory, short_gate):
-        """short_gate: a new epoch waits only for the old leases, and not for clock skew."""
+    def __init__(self, name, options, url, directory, short_gate, machine):
+        """short_gate: a new epoch waits only for the old leases, and not for clock skew.
+        machine: workers notice each other's death only if they have the same number.
+        """
+        os.environ["TMPDIR"] = f"{directory}/machine-{machine}"
+        os.makedirs(os.environ["TMPDIR"], exist_ok=True)
         self._name, self._url, self._options = name, url, options
         self._history = history.History(process=name, path=f"{directory}/{name}.history")
         self._locks = Recorder(f"{directory}/{name}.locks", name)

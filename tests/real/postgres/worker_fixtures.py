@@ -20,6 +20,8 @@ def deploy(postgres_template, tmp_path):
             if stepped and FAKETIME is None:
                 pytest.skip(FAKETIME_MISSING)
             server = (SteppedPostgres if stepped else Postgres)(template=postgres_template, **(settings or {}))
-            return stack.enter_context(Deployment(stack.enter_context(server), tmp_path, short_gate=True, **options))
+            return stack.enter_context(
+                Deployment(stack.enter_context(server), tmp_path, short_gate=True, machines=None, **options)
+            )
 
         yield start

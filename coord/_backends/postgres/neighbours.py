@@ -1,0 +1,59 @@
+"""Closes the sessions of processes that have died on this machine, so that their locks pass on without a wait.
+
+Each process records its identity in a lock file, which is named after its sessions' instance number. The log therefore
+needs no more rows or fields. A session without such a file expires normally.
+"""
+
+from __future__ import annotations
+
+import math
+
+from coord._consensus.machine import commands
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire.owner_names import shown
+from coord._platform.logs import Log
+from coord._platform.processes import (
+    POLL_SECONDS_MAX,
+    POLL_SECONDS_MIN,
+    ProcessIdentity,
+    has_exited,
+    is_abandoned,
+    look_up,
+)
+
+_log = Log("coord.session")
+
+
+class Neighbours:
+    def __init__(self, instance: int) -> None:
+        """`instance` is the instance number of this process's sessions."""
+        self._instance = instance
+        #: By live session: its process, or None if that is not known to be on this machine.
+        self._processes: dict[int, ProcessIdentity | None] = {}
+        self._checked_at = -math.inf
+        #: When `closings` must be called even if the loop has no other work.
+        self.due = math.inf
+
+    def closings(self, machine: Machine, now: float) -> list[bytes]:
+        """Return the commands that close the sessions of dead processes. If they are lost, later calls repeat them."""
+        if now < self._checked_at + POLL_SECONDS_MIN:
+            return []
+        self._checked_at = now
+        self.due = math.inf
+        known = self._processes
+        self._processes = {}
+        closings = []
+        for session in machine.sessions.values():
+            if session.instance == self._instance:
+                continue
+            process = known[session.id] if session.id in known else look_up(session.instance)
+            self._processes[session.id] = process
+            if process is None:
+                continue
+            if session.requests:
+                self.due = now + POLL_SECONDS_MAX
+            # A process that stops removes its file, and has closed its session in a row that may still be unread.
+            if has_exited(process) and is_abandoned(session.instance):
+                _log.info("Ending the session of %s because its process has died", shown(session.owner))
+                closings.append(commands.close_dead_session(session.id))
+        return closings

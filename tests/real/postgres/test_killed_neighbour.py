@@ -1,0 +1,90 @@
+"""The locks of a worker that was killed on this machine pass on without a wait for its session."""
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+from coord._backends.postgres.neighbours import Neighbours
+from coord._features.calls.caller import caller_of
+from support.waiting import MAX_WAIT
+
+_HOLDER = """
+import sys, coord
+here = coord.connect(sys.argv[1], group=sys.argv[2], options=coord.Options(session_ttl=300), timeout=60)
+hold = here.lock("x").acquire()
+print("held", flush=True)
+sys.stdin.read()
+"""
+_EXEC = "import os; os.execvp('sh', ['sh', '-c', 'echo held; read line'])"
+
+
+@pytest.fixture
+def hold(url, group, connect, monkeypatch, tmp_path):
+    """Return a function that starts a holder. By default, its session lasts longer than any test waits."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    connect().stop()  # creates the group with the default TTL
+    with ExitStack() as stack:
+
+        def start(*arguments):
+            command = [sys.executable, *(arguments or ("-c", _HOLDER, url, group))]
+            child = stack.enter_context(subprocess.Popen(command, stdin=-1, stdout=-1, text=True))
+            stack.callback(child.kill)
+            assert child.stdout.readline() == "held\n"
+            return child
+
+        yield start
+
+
+def kill(child):
+    child.kill()
+    child.wait()
+
+
+def closings(here, neighbours, now):
+    loop = caller_of(here).running_loop()
+    return loop.call(lambda: neighbours.closings(loop.engine.machine, now), MAX_WAIT)
+
+
+def test_a_running_worker_gets_the_lock(hold, connect):
+    holder = hold()
+    lock = connect(options=coord.Options(default_timeout=MAX_WAIT)).lock("x")
+    assert lock.acquire(blocking=False) is None
+    kill(holder)
+    assert lock.acquire(timeout=MAX_WAIT)
+
+
+def test_the_first_attempt_after_a_restart_succeeds(hold, connect):
+    kill(hold())
+    assert connect(options=coord.Options(default_timeout=MAX_WAIT)).lock("x").acquire(blocking=False)
+
+
+def test_the_lock_is_kept_if_the_file_was_cleaned_up(hold, connect, tmp_path):
+    holder = hold()
+    (file,) = tmp_path.glob("coord-alive*/*")
+    here = connect()
+    neighbours = Neighbours(0)
+    assert not closings(here, neighbours, 0)
+    file.unlink()
+    kill(holder)
+    assert not closings(here, neighbours, 1)
+    assert here.lock("x").acquire(timeout=0.2) is None
+
+
+def test_the_lock_is_kept_if_its_holder_only_closed_the_file(hold, connect, url, group):
+    hold("-c", _HOLDER.replace('print("held", flush=True)', _EXEC), url, group)
+    assert connect().lock("x").acquire(timeout=0.2) is None
+
+
+def test_a_command_leaves_no_proof_because_its_program_may_outlive_it(hold, url, group, tmp_path):
+    at = "--endpoints", url, "--group", group
+    command = hold("-m", "coord", "lock", "run", *at, "x", "--", "sh", "-c", "echo held; read line")
+    assert not list(tmp_path.glob("coord-alive*/*"))
+    command.communicate("\n")
+
+
+def test_a_worker_runs_without_a_writable_directory(connect, monkeypatch, tmp_path):
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
+    assert connect().lock("x").acquire(timeout=MAX_WAIT)

@@ -7,9 +7,10 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE
 from typing import TYPE_CHECKING
 
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.windows_api import close_handle, declare
 
 assert sys.platform == "win32" or not TYPE_CHECKING
+
+from coord._platform.windows_api import close_handle, declare  # noqa: E402
 
 _SYNCHRONIZE = 0x100000
 _ERROR_INVALID_PARAMETER = 87

@@ -70,6 +70,7 @@ WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.n
 #: Who may look at it all the same, and for what.
 WALL_CLOCK_USERS = {
     "coord/_client/loop.py": "when the node was started, shown to people",
+    "coord/_platform/process_locks.py": "the boot time, where a mismatch only means waiting for a lease",
     "coord/_member/epoch.py": "the epoch of a new group",
     "coord/_backends/backup/new_group.py": "when a restored directory was recovered",
     "coord/_member/metric_values.py": "when things happened, as Prometheus wants to know it",

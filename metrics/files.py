@@ -113,7 +113,8 @@ class MetricsDirectory:
 class ScrapeMark:
     """Shows the member that this process serves scrapes, until the object is dropped. May raise OSError.
 
-    The mark is a shared lock on the directory, because a scrape must not write to a disk that may be stalled.
+    The mark is a shared lock on the directory, because a scrape must not write to a disk that may be stalled. Windows
+    cannot lock a directory, so a member there always behaves as if it were scraped.
     """
 
     def __init__(self, path: str) -> None:

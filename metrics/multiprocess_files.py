@@ -21,6 +21,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+from coord._platform import files
 from coord.metrics.siblings import STALE_SECONDS
 
 COUNTER_TYPES = ("counter", "histogram", "summary")
@@ -65,7 +66,8 @@ class NodeFiles:
         """Replace all gauges, and postpone their expiry."""
         path = _path(_GAUGES, self._id)
         if not gauges:
-            path.unlink(missing_ok=True)
+            with suppress(FileNotFoundError):
+                files.remove(str(path))
             return
         now = time.time()
         with _open(path) if _keys_in(path) == gauges.keys() else _replacement(path) as file:
@@ -116,6 +118,6 @@ def _replacement(path: Path) -> Iterator[Any]:
     try:
         with _open(temporary) as file:
             yield file
-        temporary.replace(path)
+        files.replace(str(temporary), str(path))
     finally:
         temporary.unlink(missing_ok=True)

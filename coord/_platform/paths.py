@@ -1,4 +1,4 @@
-"""Expands `~` in the paths that users configure."""
+"""Interprets the paths that users configure, and lists their directories."""
 
 from __future__ import annotations
 
@@ -6,6 +6,23 @@ import os
 
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
+
+#: The files, in lower case, that Finder, Explorer and Dolphin leave in the directories that they display.
+_DESKTOP_FILES = (".ds_store", ".localized", "icon\r", "thumbs.db", "desktop.ini", ".directory")
+#: On a file system without extended attributes, macOS keeps those of NAME in `._NAME`, and removes both together.
+_ATTRIBUTES_PREFIX = "._"
+
+
+def list_directory(path: str) -> list[str]:
+    """Return the sorted names in a directory, except for files that the desktop has added. May raise OSError."""
+    names = sorted(os.listdir(path))
+    return [name for name in names if name.lower() not in _DESKTOP_FILES and not name.startswith(_ATTRIBUTES_PREFIX)]
+
+
+def without_trailing_slash(path: str) -> str:
+    """Remove trailing separators, except from a root: unlike `C:/`, `C:` means that drive's working directory."""
+    drive, rest = os.path.splitdrive(path)
+    return drive + (rest.rstrip("/" + os.sep) or rest[:1]) or "/"
 
 
 def expand_path(path: str | os.PathLike[str]) -> str:
@@ -34,7 +51,7 @@ def expand_path(path: str | os.PathLike[str]) -> str:
 
 def _holds_data(path: str) -> bool:
     try:
-        return bool(os.listdir(path))
+        return bool(list_directory(path))
     except OSError as error:  # a file, an unreadable directory, or nothing
         reraise_interrupt(error)
         return os.path.exists(path)

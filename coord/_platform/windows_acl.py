@@ -49,11 +49,16 @@ class _SecurityAttributes(ctypes.Structure):
 
 @cache
 def owner_only(*, is_directory: bool) -> object:
-    """Return a pointer to SECURITY_ATTRIBUTES that admit only this user, and inherit nothing from the parent."""
+    """Return security attributes that admit only this user, and inherit nothing from the parent."""
     user = current_user()
     inheritance = "OICI" if is_directory else ""
+    return security_attributes(f"O:{user}D:P(A;{inheritance};FA;;;{user})")
+
+
+def security_attributes(sddl: str) -> object:
+    """Return a pointer to SECURITY_ATTRIBUTES for a descriptor in SDDL notation. The memory is never freed."""
     descriptor = LPVOID()
-    _parse(f"O:{user}D:P(A;{inheritance};FA;;;{user})", _SDDL_REVISION, byref(descriptor), None)
+    _parse(sddl, _SDDL_REVISION, byref(descriptor), None)
     return ctypes.pointer(_SecurityAttributes(ctypes.sizeof(_SecurityAttributes), descriptor, False))
 
 

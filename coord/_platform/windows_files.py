@@ -70,8 +70,8 @@ def _checked(path: str) -> str:
 
 def _retry(seconds: float, call: Callable[[], _T]) -> _T:
     """Repeat `call` while access is denied, which is also how Windows reports that a file is busy."""
-    # Count attempts instead of reading the clock, so that a pause of this process does not use up the time.
-    for _ in range(round(seconds / _RETRY_SECONDS)):
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
         try:
             return call()
         except PermissionError:
@@ -80,6 +80,8 @@ def _retry(seconds: float, call: Callable[[], _T]) -> _T:
 
 
 def open_file(path: str, flags: int) -> int:
+    if os.path.isdir(path):  # Windows would report this as denied access, which is retried
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
     access = _GENERIC_READ | (_GENERIC_WRITE if flags & (os.O_WRONLY | os.O_RDWR) else 0)
     action = _OPEN_EXISTING
     if flags & os.O_CREAT:

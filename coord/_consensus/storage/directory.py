@@ -25,6 +25,7 @@ from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
+from coord._platform.paths import without_trailing_slash
 from coord.errors import ConfigurationError, IdentityError, StorageError
 
 IDENTITY = "identity"
@@ -224,7 +225,7 @@ def open_directory(
     contains unrelated files. Raises StorageError if the identity file is damaged, or is missing although data exists.
     """
     disk: Files = OsFiles() if files is None else files
-    path = path.rstrip("/") or "/"
+    path = without_trailing_slash(path)
     make(disk, path)
     _refuse_foreign(disk, path)
     lock = take_lock(disk, path)

@@ -19,6 +19,7 @@ from coord._platform import file_locks, files
 from coord._platform.descriptors import Descriptors
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
+from coord._platform.paths import list_directory
 
 #: The most buffers one pwritev takes (IOV_MAX on Linux).
 _BUFFERS_MAX = 1024
@@ -41,7 +42,7 @@ class Files(Protocol):
         ...
 
     def names(self, path: str) -> list[str]:
-        """Return the sorted names of the directory's entries."""
+        """Return the sorted names of the directory's entries, without desktop files such as `.DS_Store`."""
         ...
 
     def size(self, path: str) -> int: ...
@@ -135,7 +136,7 @@ class OsFiles:
         self.sync_directory(parent)
 
     def names(self, path: str) -> list[str]:
-        return sorted(os.listdir(path))
+        return list_directory(path)
 
     def size(self, path: str) -> int:
         return os.stat(path, follow_symlinks=False).st_size

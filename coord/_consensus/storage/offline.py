@@ -28,6 +28,7 @@ from coord._consensus.storage.disk import SEGMENT_BYTES, DiskStorage
 from coord._consensus.storage.files import Files, OsFiles
 from coord._consensus.storage.recovery import is_segment_name
 from coord._consensus.storage.snapshots import is_snapshot_name
+from coord._platform.paths import without_trailing_slash
 from coord.errors import ConfigurationError, CoordError, StorageError
 
 #: Marks a directory that is being created. No member starts there, because the identity is written last.
@@ -58,7 +59,7 @@ def make_directory(
     """
     assert not identity.has_log, "the identity of a new directory must not have has_log set"
     disk: Files = OsFiles() if files is None else files
-    path = path.rstrip("/") or "/"
+    path = without_trailing_slash(path)
     directories.make(disk, path)
     _refuse_occupied(disk, path)
     lock = directories.take_lock(disk, path)
@@ -282,7 +283,7 @@ def open_stopped(
     if the data is damaged or unreadable. The data is not modified.
     """
     disk: Files = OsFiles() if files is None else files
-    path = path.rstrip("/") or "/"
+    path = without_trailing_slash(path)
     identity = _identity_of(disk, path)
     directory = open_directory(
         path, group=identity.group, name=identity.name, fingerprint=identity.fingerprint, mint=mint, files=disk
@@ -332,7 +333,7 @@ def _identity_of(files: Files, path: str) -> StoredIdentity:
 
 def _copy(files: Files, source: str, target: str) -> None:
     """Copy the snapshots, log and identity. Skip the lock, the boot ID file and unfinished files."""
-    target = target.rstrip("/") or "/"
+    target = without_trailing_slash(target)
     directories.make(files, target)
     occupied = [name for name in files.names(target) if name not in (*IGNORED, LOCK)]
     if occupied:

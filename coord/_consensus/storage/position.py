@@ -76,7 +76,8 @@ def adopt(directory: str) -> None:
 
 def _lock_inode(directory: str) -> int:
     # The device number is omitted, because it can change whenever the volume is mounted.
-    return os.lstat(f"{directory}/{LOCK}").st_ino
+    high, low = divmod(os.lstat(f"{directory}/{LOCK}").st_ino, 1 << 64)
+    return high ^ low  # the 128 bits of ReFS would not leave enough room for the index
 
 
 def _read(path: str) -> list[int]:

@@ -11,9 +11,9 @@ from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR
 from functools import cache
 from typing import TYPE_CHECKING
 
-from coord._platform.windows_api import close_handle, declare
-
 assert sys.platform == "win32" or not TYPE_CHECKING
+
+from coord._platform.windows_api import close_handle, declare  # noqa: E402
 
 _open_token = declare("advapi32", "OpenProcessToken", HANDLE, DWORD, LPVOID)
 _read_token = declare("advapi32", "GetTokenInformation", HANDLE, DWORD, LPVOID, DWORD, LPVOID)
@@ -101,7 +101,7 @@ def others_with(permissions: int, descriptor: int) -> list[str]:
         _free(memory)
 
 
-def _sid_at(address: int) -> str:
+def _sid_at(address: int | None) -> str:
     text = LPWSTR()
     _format_sid(address, byref(text))
     try:

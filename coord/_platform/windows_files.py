@@ -13,10 +13,10 @@ from ctypes import byref
 from ctypes.wintypes import DWORD, HANDLE, LPCWSTR, LPVOID
 from typing import TYPE_CHECKING, TypeVar
 
-from coord._platform.windows_acl import READ, WRITE, current_user, others_with, owner_only
-from coord._platform.windows_api import close_handle, declare
-
 assert sys.platform == "win32" or not TYPE_CHECKING
+
+from coord._platform.windows_acl import READ, WRITE, current_user, others_with, owner_only  # noqa: E402
+from coord._platform.windows_api import close_handle, declare  # noqa: E402
 
 _T = TypeVar("_T")
 

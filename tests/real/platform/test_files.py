@@ -193,7 +193,7 @@ def test_a_root_keeps_its_slash(tmp_path):
 
 def test_a_128_bit_inode_does_not_look_like_a_restore(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(os, "lstat", lambda _: SimpleNamespace(st_ino=1 << 127))
+        patch.setattr(os, "lstat", lambda _: SimpleNamespace(st_ino=1 << 127, st_uid=0))
         position.adopt(str(tmp_path))
     recorder = position.Recorder(str(tmp_path))
     assert recorder.advance(10**9)

@@ -23,6 +23,7 @@ import itertools, os, sys, threading, coord
 
 options = coord.Options(snapshot_entries=40, wal_segment_bytes=65536)
 here = coord.from_env(options=options, registry=None)
+here.start(timeout={LONG_WAIT})
 stopping = threading.Event()
 threading.Thread(target=lambda: (os.read(0, 1), stopping.set()), daemon=True).start()
 with open(os.path.join(sys.argv[1], str(os.getpid())), "wb", buffering=0) as journal:

@@ -340,3 +340,8 @@ def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
     if not link.is_symlink():
         pytest.skip("this checkout carries no links; installing works without them")
     assert link.resolve() == ROOT / name
+
+
+def test_only_the_platform_layer_locks_files() -> None:
+    found = [name for name, path in SOURCES.items() if re.search(r"\.(flock|lockf)\(", path.read_text("utf-8"))]
+    assert found == ["coord._platform.posix_files"]

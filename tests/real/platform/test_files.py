@@ -7,6 +7,7 @@ import os
 import sys
 import threading
 from contextlib import ExitStack
+from ctypes import c_uint32, c_void_p, c_wchar_p
 from types import SimpleNamespace
 
 import pytest
@@ -101,7 +102,9 @@ def test_an_open_file_can_be_renamed_and_removed(tmp_path, path):
     with open(path, "xb", opener=files.open_file) as file:
         files.replace(path, str(target))
         files.sync_directory(str(tmp_path))
-        assert os.path.samestat(os.fstat(file.fileno()), target.stat())
+        files.write_at(file.fileno(), b"newer", 0)
+        with open(target, "rb", opener=files.open_file) as renamed:
+            assert renamed.read() == b"newer"
         files.remove(str(target))
     assert not os.listdir(tmp_path)
 
@@ -121,18 +124,15 @@ def test_a_change_waits_a_limited_time_for_a_reader(tmp_path, path, opened, monk
     assert len(os.listdir(tmp_path)) == 1
 
 
-def create_for_everyone(path, *, writable):
+def share_with_everyone(path, *, writable):
     if sys.platform == "win32":
-        from coord._platform import windows_acl
+        from coord._platform.windows_acl import current_user, security_attributes
+        from coord._platform.windows_api import declare
 
-        attributes = windows_acl.security_attributes(
-            f"D:P(A;;FA;;;{windows_acl.current_user()})(A;;{'FA' if writable else 'FR'};;;WD)"
-        )
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("coord._platform.windows_files.owner_only", lambda **_: attributes)
-            generate(path)
+        attributes = security_attributes(f"D:P(A;;FA;;;{current_user()})(A;;{'FA' if writable else 'FR'};;;WD)")
+        set_security = declare("advapi32", "SetFileSecurityW", c_wchar_p, c_uint32, c_void_p)
+        set_security(path, 4, attributes.contents.descriptor)  # DACL_SECURITY_INFORMATION
     else:
-        generate(path)
         os.chmod(path, 0o666 if writable else 0o644)
 
 
@@ -144,7 +144,8 @@ def test_a_new_key_is_private(path, opened):
 
 @pytest.mark.parametrize("writable", [False, True])
 def test_a_key_that_others_can_read_is_refused(path, opened, writable):
-    create_for_everyone(path, writable=writable)
+    generate(path)
+    share_with_everyone(path, writable=writable)
     assert files.is_write_protected(opened()) != writable
     with pytest.raises(coord.ConfigurationError, match=r"accessible to users other.* Run (chmod|icacls)"):
         coord.Keys.load(path)

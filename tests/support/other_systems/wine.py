@@ -19,11 +19,8 @@ _PYTHON = _HOME / "python"
 #: pip evaluates environment markers for the system that it runs on, so this also lists what only Windows requires.
 _PACKAGES = "pytest pytest-xdist hypothesis httpx urllib3 django flask fastapi uvicorn psycopg[binary]".split()  # noqa: SIM905
 _WINDOWS_ONLY = ["colorama", "tzdata", "pip"]
-#: The conformance suite on one machine. The test servers for etcd and PostgreSQL need POSIX.
-_DEFAULT_RUNS = (
-    ["-n", "2", "-m", "", "-k", "on=single or on=open or on=worker or on=aio-open", "tests/real/conformance"],
-    ["-m", "", "tests/real/platform"],
-)
+#: The conformance suite on every entry point that needs no other server, and the tests of the platform layer.
+_DEFAULT_RUNS = (["-n", "2", "tests/real/conformance"], ["-n", "1", "-m", "", "tests/real/platform"])
 
 
 def main():

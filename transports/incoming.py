@@ -53,6 +53,7 @@ _UNREAD_CHECKS_MAX = 4
 _POSTPONED_MAX = 10
 #: The offset of `tcpi_bytes_received` in Linux's tcp_info. On other systems, byte counts and memory use are not read.
 _COUNTED, _RECEIVED_AT = sys.platform == "linux", 128
+_STATM = "/proc/self/statm"
 _PAGE = mmap.PAGESIZE
 
 
@@ -126,7 +127,7 @@ class IncomingConnections:
         router.monitor(endpoint, _MONITORED)
         self._monitor.connect(endpoint)
         try:
-            self._statm = os.open("/proc/self/statm" if _COUNTED else os.devnull, os.O_RDONLY)
+            self._statm = os.open(_STATM if _COUNTED and os.path.exists(_STATM) else os.devnull, os.O_RDONLY)
             self._spare = os.dup(self._statm)
         except OSError:
             self.close()
@@ -259,7 +260,7 @@ class IncomingConnections:
     def _memory_used(self) -> int:
         """Return the process's resident memory in bytes, or 0 if unknown."""
         if sys.platform == "linux" and _COUNTED:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError, IndexError):  # without /proc, the file is empty
                 return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE
         return 0
 

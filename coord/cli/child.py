@@ -258,10 +258,14 @@ def _run_watchdog(pipe: int) -> None:
         signal.signal(number, signal.SIG_IGN)
     os.setsid()
     # Close everything inherited from the parent: other processes wait for these pipes and sockets to be closed.
-    for name in os.listdir("/dev/fd"):
-        if int(name) != pipe:
-            with contextlib.suppress(OSError):
-                os.close(int(name))
+    try:
+        end = max(map(int, os.listdir("/dev/fd"))) + 1
+    except OSError:  # Linux without /proc
+        end = os.sysconf("SC_OPEN_MAX")
+    os.closerange(pipe + 1, end)
+    for descriptor in range(pipe):
+        with contextlib.suppress(OSError):
+            os.close(descriptor)
     at, group = math.inf, 0
     while True:
         if wait_readable([pipe], max(0.0, at - clock())):

@@ -38,6 +38,8 @@ CONNECTIONS_MAX = 64
 _IDLE_SECONDS = 30.0
 #: Seconds to wait for the threads to exit after their connections are closed.
 _END_SECONDS = 1.0
+#: How often an idle connection checks whether the server is closing. On Windows, `shutdown` does not wake a reader.
+_CLOSING_CHECK_SECONDS = 0.25
 
 
 class ControlServer:
@@ -165,7 +167,7 @@ class ControlServer:
         try:
             if self._listener.key:
                 authenticate(connection, self._listener.key, _IDLE_SECONDS, is_server=True)
-            while not self._closing:
+            while self._await_request(connection):
                 self._answer(connection)
         except (ConnectionClosed, TimeoutError, ConnectionError):
             pass
@@ -183,6 +185,16 @@ class ControlServer:
             with self._lock:
                 del self._connections[connection]
             connection.close()
+
+    def _await_request(self, connection: socket.socket) -> bool:
+        """Wait for input. Return False if the connection stays idle, or if the server is closing."""
+        deadline = clock() + _IDLE_SECONDS
+        while not self._closing:
+            if wait_readable([connection.fileno()], _CLOSING_CHECK_SECONDS):
+                return True
+            if clock() >= deadline:
+                break
+        return False
 
     def _answer(self, connection: socket.socket) -> None:
         answer_next(self._request(connection))

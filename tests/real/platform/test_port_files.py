@@ -17,6 +17,7 @@ from coord.transports import address
 from coord.transports.curve import SharedKey, public_of
 from coord.transports.dialer import Dialer
 from coord.transports.ipc import is_listening
+from coord.transports.poller import wait_readable
 from coord.transports.port_file import HOST, authenticate, new_key, read_port
 from coord.transports.zeromq import ZeroMQTransport
 from support import waiting
@@ -181,6 +182,17 @@ def test_commands_need_the_key(tmp_path):
     assert statistics["dropped"] == 2
     with pytest.raises(Unreachable, match="no node is listening"):
         ControlClient(control)
+
+
+def test_stopping_closes_an_idle_command_even_if_shutdown_wakes_no_reader(stack, tmp_path, monkeypatch):
+    monkeypatch.setattr("coord._backends.control.server._shut", lambda connection, how: None)
+    monkeypatch.setattr("coord._backends.control.server._IDLE_SECONDS", 10 * MAX_WAIT)
+    control = address_in(str(tmp_path))
+    with coord.Node("a", data_dir=str(tmp_path), registry=None):
+        waiting.until(lambda: is_listening(control), "the control socket")
+        client = stack.enter_context(ControlClient(control))
+        client.call("status", MAX_WAIT)
+    assert wait_readable([client.fileno()], MAX_WAIT)
 
 
 def test_a_command_does_not_trust_a_server_that_admits_everyone(stack, tmp_path):

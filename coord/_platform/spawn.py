@@ -206,7 +206,7 @@ def _fingerprint() -> str:
     return digest.hexdigest()
 
 
-_FINGERPRINT = _fingerprint()
+_FINGERPRINT = _fingerprint() if HAS_HELPER_PROCESSES else ""
 
 
 def check_release(fingerprint: str) -> None:

@@ -541,7 +541,7 @@ def check_descriptors(setup: MemberSetup) -> Finding | None:
     If that limit is unknown, use this process's limit, which a member started from here would inherit.
     """
     own = descriptor_limit()
-    found = descriptors_of(setup.pid) if setup.pid is not None else None
+    found = descriptors_of(setup.pid) if setup.pid is not None and can_inspect_processes() else None
     allowed = own if found is None else found
     if allowed == math.inf:
         return None
@@ -582,7 +582,7 @@ def check_metrics(setup: MemberSetup, environment: Mapping[str, str]) -> Finding
 
 def check_framework(setup: MemberSetup) -> Finding | None:
     """Check for uWSGI or gevent in the member's process. Returns None if neither is found or no member is running."""
-    if setup.pid is None:
+    if setup.pid is None or not can_inspect_processes():
         return None
     arguments = arguments_of(setup.pid)
     if arguments and os.path.basename(arguments[0]).startswith("uwsgi"):

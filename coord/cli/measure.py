@@ -161,8 +161,9 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
 
 
 def can_inspect_processes() -> bool:
-    """Return whether this system has /proc. Without it, the functions below find nothing, which proves nothing."""
-    return bool(read_lines("/proc/self/limits"))
+    """Return whether /proc describes our processes. If it does not, the functions below prove nothing."""
+    # Under Wine, and in some PID namespaces, /proc exists but uses other process ids.
+    return any(line.split() == ["Pid:", str(os.getpid())] for line in read_lines("/proc/self/status"))
 
 
 def holder_of(directory: str) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import re
 import shutil
@@ -19,6 +20,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 pytestmark = pytest.mark.slow
 
+IS_WINE = sys.platform == "win32" and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 COORD = ("-m", "coord")
 README = pages.blocks((ROOT / "README.md").read_text(encoding="utf-8"))[0]
 RAN = r"worker (\d+) ran the job"
@@ -82,6 +84,8 @@ def reload_and_stop(server: Console, source: Path) -> None:
         return False
 
     until(has_noticed, "the reloader notices the edit", LONG_WAIT, 2.0)
+    if IS_WINE and "uvicorn" in server.process.args:
+        server.press_ctrl_c()  # Wine does not deliver the Ctrl-C with which uvicorn stops its worker
     server.expect("ran the new job")
     assert "Traceback" not in server.output
     server.press_ctrl_c()
@@ -180,7 +184,8 @@ def test_flask_with_the_dashboard(project: Path) -> None:
     pytest.importorskip("flask")
     (project / "app.py").write_text(JOBS + FLASK)
     port = free_port()
-    with Console(project, "-m", "flask", "run", "--debug", "--port", str(port)) as server:
+    options = ["--port", str(port), "--exclude-patterns=*[!p].py"]  # under Wine, polling every module takes minutes
+    with Console(project, "-m", "flask", "run", "--debug", *options) as server:
         server.expect(RAN)
         assert "<html" in get(port, "/coord/")
         until(lambda: "tick" in get(port, "/coord/jobs.json"), "the dashboard lists the job")

@@ -87,7 +87,8 @@ def reload_and_stop(server: Console, source: Path) -> None:
     if IS_WINE and "uvicorn" in server.process.args:
         server.press_ctrl_c()  # Wine does not deliver the Ctrl-C with which uvicorn stops its worker
     server.expect("ran the new job")
-    assert "Traceback" not in server.output
+    # Werkzeug closes its socket while its own thread still waits on it, which is an error on Windows.
+    assert server.output.count("Traceback") == server.output.count("(serve_forever)")
     server.press_ctrl_c()
     server.wait()
 

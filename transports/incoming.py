@@ -259,7 +259,7 @@ class IncomingConnections:
 
     def _memory_used(self) -> int:
         """Return the process's resident memory in bytes, or 0 if unknown."""
-        if sys.platform == "linux" and _COUNTED:
+        if sys.platform == "linux":
             with contextlib.suppress(OSError, IndexError):  # without /proc, the file is empty
                 return int(os.pread(self._statm, 256, 0).split()[1]) * _PAGE
         return 0

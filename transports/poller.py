@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import select
 import socket
 import sys
@@ -19,6 +18,8 @@ from typing import Any
 
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.polling import CAN_POLL_PIPES, READABLE, new_poll
+from coord._platform.posix import os
+from coord._platform.sockets import socket_pair
 from coord.transports import nonblocking
 
 _ONE = (1).to_bytes(8, sys.byteorder)
@@ -160,7 +161,7 @@ class _SocketEnds:
     _pair: tuple[socket.socket, ...] = ()
 
     def __init__(self) -> None:
-        reader, writer = self._pair = socket.socketpair()
+        reader, writer = self._pair = socket_pair()
         reader.setblocking(False)
         writer.setblocking(False)
         if writer.family in (socket.AF_INET, socket.AF_INET6):
@@ -197,7 +198,6 @@ def _open_wake_fds() -> tuple[int, int]:
         fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         return fd, fd
     read_fd, write_fd = os.pipe()
-    if sys.platform != "win32":  # which uses `_SocketEnds`
-        os.set_blocking(read_fd, False)
-        os.set_blocking(write_fd, False)
+    os.set_blocking(read_fd, False)
+    os.set_blocking(write_fd, False)
     return read_fd, write_fd

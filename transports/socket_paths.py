@@ -5,13 +5,10 @@ from __future__ import annotations
 import contextlib
 import errno
 import hashlib
-import os
-import socket
 import stat
-import sys
 
 from coord._platform.interrupts import reraise_interrupt
-from coord._platform.sockets import AF_UNIX
+from coord._platform.posix import os, socket
 from coord.errors import ConfigurationError
 from coord.transports import address
 from coord.transports.address import IPC_PATH_BYTES_MAX
@@ -29,7 +26,7 @@ def socket_path(directory: str, name: str) -> str:
 
     Every process of this user gets the same path. Raise ConfigurationError if there is no usable location.
     """
-    wanted = os.path.join(directory, name)
+    wanted: str = os.path.join(directory, name)
     if address.USES_PORT_FILES or (_fits(wanted) and (_is_socket(wanted) or _supports_sockets(directory))):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
@@ -40,19 +37,13 @@ def find_socket(directory: str, name: str) -> str:
 
     Unlike `socket_path`, this function creates no file in `directory`.
     """
-    wanted = os.path.join(directory, name)
+    wanted: str = os.path.join(directory, name)
     if address.USES_PORT_FILES:
         return wanted
-    outside = f"{_USER_DIRECTORY.format(uid=_user())}/{_outside_name(directory, name)}"
+    outside = f"{_USER_DIRECTORY.format(uid=os.getuid())}/{_outside_name(directory, name)}"
     if _fits(wanted) and (_is_socket(wanted) or not _is_socket(outside)):
         return wanted
     return f"{_directory_of_user(directory, name)}/{_outside_name(directory, name)}"
-
-
-def _user() -> int:
-    if sys.platform != "win32":
-        return os.getuid()
-    raise AssertionError("port files are always in the data directory")
 
 
 def _outside_name(directory: str, name: str) -> str:
@@ -83,7 +74,7 @@ def _supports_sockets(directory: str) -> bool:
     if not _fits(path):
         return True
     try:
-        with socket.socket(AF_UNIX) as probe:
+        with socket.socket(socket.AF_UNIX) as probe:
             probe.bind(path)
         os.unlink(path)
     except OSError as error:
@@ -97,7 +88,7 @@ def restore_directory(path: str) -> None:
 
     No other directory is ever created. May raise OSError.
     """
-    if not address.USES_PORT_FILES and os.path.dirname(path) == _USER_DIRECTORY.format(uid=_user()):
+    if not address.USES_PORT_FILES and os.path.dirname(path) == _USER_DIRECTORY.format(uid=os.getuid()):
         _make_private(os.path.dirname(path))
 
 
@@ -105,12 +96,12 @@ def _make_private(path: str) -> None:
     with contextlib.suppress(FileExistsError):
         os.mkdir(path, 0o700)
     status = os.lstat(path)
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != _user() or status.st_mode & 0o077:
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid() or status.st_mode & 0o077:
         raise PermissionError(errno.EACCES, f"{path} is not a private directory owned by this user")
 
 
 def _directory_of_user(directory: str, name: str) -> str:
-    found = _USER_DIRECTORY.format(uid=_user())
+    found = _USER_DIRECTORY.format(uid=os.getuid())
     try:
         _make_private(found)
     except OSError as error:

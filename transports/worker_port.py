@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -16,8 +17,8 @@ from coord.transports.curve import Authenticator
 from coord.transports.incoming import IncomingConnections
 from coord.transports.router import Router
 
-#: Starts each worker's route. libzmq lets no peer of the member's other ROUTER choose such a long routing id.
-PREFIX = b"w" * 256
+#: Starts each worker's route. It is random, because the peers of a ROUTER without keys choose their own routes.
+PREFIX = b"w" + os.urandom(16)
 
 MakeRouter = Callable[[zmq.Context[zmq.Socket[bytes]], Authenticator, ExitStack], tuple[Router, IncomingConnections]]
 

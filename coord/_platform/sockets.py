@@ -22,7 +22,7 @@ if sys.platform == "win32":
 
     def duplicate(fd: int) -> int:
         """Duplicate a socket. Close the result with `socket.close`."""
-        return socket.dup(fd)
+        return socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM).detach()  # the family is only a label
 
     @contextmanager
     def borrowed(fd: int, spare: int, filler: int) -> Iterator[socket.socket]:
@@ -80,3 +80,17 @@ def listen_on_port(family: socket.AddressFamily, sockaddr: Any) -> socket.socket
         listener.close()
         raise
     return listener
+
+
+def socket_pair() -> tuple[socket.socket, socket.socket]:
+    """Return two sockets that are connected to each other. Raises OSError.
+
+    On Windows, Python uses a loopback port, to which another user can connect first (CVE-2024-3219). The last
+    installers of Python 3.10 and 3.11 do not check for that.
+    """
+    one, other = socket.socketpair()
+    if one.family != AF_UNIX and one.getpeername() != other.getsockname():
+        one.close()
+        other.close()
+        raise ConnectionError(errno.ECONNABORTED, "Another process connected to a private socket. Try again")
+    return one, other

@@ -170,8 +170,10 @@ def test_commands_need_the_key(tmp_path):
     with coord.Node("a", data_dir=str(tmp_path), registry=None):
         waiting.until(lambda: is_listening(control), "the control socket")
         target = (HOST, read_port(control.path).number)
-        with socket.create_connection(target, MAX_WAIT) as connection, pytest.raises(PermissionError):
-            authenticate(connection, new_key(), MAX_WAIT, is_server=False)
+        with socket.create_connection(target, MAX_WAIT) as connection:
+            with pytest.raises(PermissionError):
+                authenticate(connection, new_key(), MAX_WAIT, is_server=False)
+            assert connection.recv(1) == b""  # the server counts the connection before it closes it
         with socket.create_connection(target, MAX_WAIT) as connection, suppress(ConnectionError):
             send_frame(connection, [VERSION, "status", {}])
             while connection.recv(4096):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import ipaddress
 import os
 import socket
-import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -19,19 +18,15 @@ from coord._consensus.storage.files import OsFiles
 from coord._platform import startups
 from coord._platform.clock import clock
 from coord._platform.files import remove, sync
-from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.interfaces import interface_addresses
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import keep_owner
 from coord._platform.paths import expand_path
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
 
-if sys.platform == "linux":
-    import fcntl
-
 #: The file with the default name. Its prefix makes `open_directory` accept it in a directory without an identity.
 NAME_FILE = f"{IDENTITY}.name"
-#: Linux's request for the IPv4 address of an interface, and its list of IPv6 addresses.
-_SIOCGIFADDR, _IPV6_ADDRESSES = 0x8915, "/proc/net/if_inet6"
 
 
 def with_name(config: MemberConfig) -> MemberConfig:
@@ -166,20 +161,3 @@ def _source_for(address: Address, *, bound: bool = False) -> str | None:
     except OSError as error:
         reraise_interrupt(error)
         return None
-
-
-def interface_addresses() -> list[str]:
-    """Return the addresses of this machine's network interfaces, excluding loopback and link-local addresses.
-
-    The list is empty on systems other than Linux.
-    """
-    packed: list[bytes] = []
-    if sys.platform == "linux":
-        with ignoring(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            for _, name in socket.if_nameindex():
-                with ignoring(OSError):  # the interface has no IPv4 address
-                    packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
-        with ignoring(OSError), open(_IPV6_ADDRESSES, "rb") as file:
-            packed += [bytes.fromhex(line[:32].decode()) for line in file]
-    found = dict.fromkeys(map(ipaddress.ip_address, packed))
-    return [str(address) for address in found if not address.is_loopback and not address.is_link_local]

@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from coord._platform import forks
 from coord._platform.files import open_file
+from coord._platform.sockets import socket_pair
 
 #: The owners with open file descriptors. A lock may be left open on purpose, so they are referenced strongly.
 _owners: set[Descriptors] = set()
@@ -80,7 +81,7 @@ def owned_socket(make: Callable[[], socket.socket]) -> socket.socket:
 def owned_socket_pair() -> tuple[socket.socket, socket.socket]:
     """Create a socket pair like `socket.socketpair`. Every forked child closes both sockets."""
     with forks.postponed():
-        one, other = socket.socketpair()
+        one, other = socket_pair()
         return owned_socket(lambda: one), owned_socket(lambda: other)
 
 

@@ -449,19 +449,23 @@ class SnapshotStore:
                 raise
             self._files.rename(temporary, f"{self._directory}/{snapshot_name(meta.index)}")
             self._files.sync_directory(self._directory)
-            kept = dict(sorted({**self._kept, meta.index: meta}.items()))
-            surplus = [kept.pop(index) for index in list(kept)[:-KEPT]]
             # Update the table first, so that no thread reads a file that is about to be deleted.
-            self._kept = kept
+            self._kept = dict(sorted({**self._kept, meta.index: meta}.items())[-KEPT:])
             # The new snapshot is already saved, so a failure to delete old files must not be reported as a failed save.
             with contextlib.suppress(OSError):
                 snapshot.drop_earlier()
                 if self._parts and self._parts[0][0].snapshot <= meta.index:
                     self._drop_parts()
-                for old in surplus:
-                    self._files.unlink(f"{self._directory}/{snapshot_name(old.index)}")
-                if surplus:
-                    self._files.sync_directory(self._directory)
+                self._prune()
+
+    def _prune(self) -> None:
+        """Delete all snapshots older than the kept ones, including any that a kill or a failed deletion left behind."""
+        oldest = snapshot_name(min(self._kept))
+        surplus = [name for name in self._files.names(self._directory) if is_snapshot_name(name) and name < oldest]
+        for name in reversed(surplus):  # newest first, so that an undeletable file does not protect later ones
+            self._files.unlink(f"{self._directory}/{name}")
+        if surplus:
+            self._files.sync_directory(self._directory)
 
     def read(self, index: int, offset: int, size: int) -> bytes:
         meta = self._kept.get(index)

@@ -18,7 +18,7 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.disk import DiskStorage
-from coord._consensus.storage.snapshots import decode_meta, encode_meta
+from coord._consensus.storage.snapshots import decode_meta, encode_meta, is_snapshot_name, snapshot_name
 from coord._consensus.storage.volatile import VolatileStorage
 from coord._member.snapshots import Snapshots, _PulledSnapshot
 from coord.errors import StorageError
@@ -238,6 +238,20 @@ def test_what_goes_wrong_with_older_ones_does_not_undo_a_snapshot(kind: str, nth
     assert storage.read_snapshot(6, 0, 1000) == content_of(6)
     with pytest.raises(FileNotFoundError):
         storage.read_snapshot(3, 0, 10)
+
+
+def test_an_old_snapshot_that_an_earlier_process_left_behind_is_deleted() -> None:
+    disk, storage = fresh_storage()
+    for index in (3, 6):
+        take_snapshot(storage, index, 1)
+    disk.fail("unlink", 1)
+    take_snapshot(storage, 9, 1)
+    disk = next(crash_states(disk))
+    assert snapshot_name(3) in disk.names(PATH)
+    storage = open_storage(disk)
+    storage.recover()
+    take_snapshot(storage, 12, 1)
+    assert list(filter(is_snapshot_name, disk.names(PATH))) == [snapshot_name(9), snapshot_name(12)]
 
 
 def test_every_flipped_bit_is_detected() -> None:

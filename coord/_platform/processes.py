@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 import sys
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
 from coord._platform import files, process_locks
+from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
@@ -41,6 +43,8 @@ _log = Log("coord.session")
 POLL_SECONDS_MIN = 0.1
 #: While a polled process uses a lock, the loop wakes after this many seconds. Default renewals wake it sooner.
 POLL_SECONDS_MAX = 1.25
+#: Seconds that one poll may spend on reading the status of processes whose id is in use.
+_READING_SECONDS = 0.003
 #: Maximum number of file descriptors that one member uses to watch processes. It polls any further processes.
 WATCHED_MAX = 256
 #: The number of stale rows that triggers a rewrite of the registry file, and the maximum number of bytes read from it.
@@ -125,6 +129,22 @@ def has_exited(process: ProcessIdentity) -> bool:
     with ignoring(OSError, ValueError, IndexError):
         return (is_vacant(process.pid) or _is_replaced_or_zombie(process)) and is_local(process)
     return False
+
+
+def poll_exits(processes: Iterable[ProcessIdentity]) -> set[ProcessIdentity]:
+    """Return the processes that have exited. Finding a zombie or a reused id may take several calls.
+
+    Those two need a read of /proc, which releases the GIL several times. Beside a CPU-bound thread, one read for every
+    worker would stall the loop, so each call reads only a random sample.
+    """
+    shuffled = list(processes)
+    random.Random(clock()).shuffle(shuffled)
+    exited = set()
+    deadline = clock() + _READING_SECONDS
+    for index, process in enumerate(shuffled):
+        if (index == 0 or clock() < deadline or is_vacant(process.pid)) and has_exited(process):
+            exited.add(process)
+    return exited
 
 
 def _lock_of(process: ProcessIdentity) -> process_locks.Record | None:
@@ -301,8 +321,8 @@ class ExitWatcher:
 
     def poll(self) -> None:
         """Report the exits of the processes in `polled`."""
-        for process in list(self.polled):
-            if process in self.polled and has_exited(process):
+        for process in poll_exits(self.polled):
+            if process in self.polled:
                 self._end(process)
 
     def _end(self, process: ProcessIdentity) -> None:

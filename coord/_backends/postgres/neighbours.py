@@ -16,9 +16,10 @@ from coord._platform.processes import (
     POLL_SECONDS_MAX,
     POLL_SECONDS_MIN,
     ProcessIdentity,
-    has_exited,
     is_abandoned,
+    is_local,
     look_up,
+    poll_exits,
 )
 
 _log = Log("coord.session")
@@ -41,19 +42,23 @@ class Neighbours:
         self._checked_at = now
         self.due = math.inf
         known = self._processes
-        self._processes = {}
+        self._processes = {
+            session.id: known[session.id] if session.id in known else self._find(session.instance)
+            for session in machine.sessions.values()
+        }
+        exited = poll_exits(filter(None, self._processes.values()))
         closings = []
         for session in machine.sessions.values():
-            if session.instance == self._instance:
-                continue
-            process = known[session.id] if session.id in known else look_up(session.instance)
-            self._processes[session.id] = process
-            if process is None:
+            if (process := self._processes[session.id]) is None:
                 continue
             if session.requests:
                 self.due = now + POLL_SECONDS_MAX
             # A process that stops removes its file, and has closed its session in a row that may still be unread.
-            if has_exited(process) and is_abandoned(session.instance):
+            if process in exited and is_abandoned(session.instance):
                 _log.info("Ending the session of %s because its process has died", shown(session.owner))
                 closings.append(commands.close_dead_session(session.id))
         return closings
+
+    def _find(self, instance: int) -> ProcessIdentity | None:
+        process = None if instance == self._instance else look_up(instance)
+        return process if process is not None and is_local(process) else None

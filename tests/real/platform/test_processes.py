@@ -184,6 +184,17 @@ def test_a_zombie_has_exited_only_once_all_its_threads_have(start):
     until(lambda: has_exited(process), "the unreaped process counts as dead")
 
 
+@with_proc
+def test_a_poll_without_time_reads_one_status_and_still_finds_every_exit(dead, monkeypatch):
+    monkeypatch.setattr(processes, "_READING_SECONDS", 0)
+    watcher = processes.ExitWatcher(print, print, (exits := []).append)
+    replaced = {processes.this_process()._replace(started=-n) for n in range(1, 9)}
+    watcher.polled = {dead, processes.this_process(), *replaced}
+    watcher.poll()
+    assert dead in exits and len(exits) <= 2
+    until(lambda: watcher.poll() or set(exits) == {dead, *replaced}, "all reused ids are found")
+
+
 @without_proc
 @pytest.mark.posix
 def test_a_directory_that_others_can_write_is_not_used(dead):

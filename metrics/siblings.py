@@ -20,7 +20,7 @@ import msgpack
 
 from coord._platform import files
 from coord._platform.logs import Log
-from coord._platform.temporary import is_own_directory, is_own_file, temporary_root, user_id
+from coord._platform.temporary import is_own_file, own_directory, temporary_root, user_id
 from coord.metrics.families import Key
 
 _log = Log("coord.metrics")
@@ -79,14 +79,7 @@ class SiblingSource:
         return found
 
     def _directory(self, *, create: bool = False) -> Path:
-        path = self._path
-        if create:
-            with suppress(FileExistsError):
-                files.make_private_directory(str(path))
-        # The name is predictable, so another user could have created the directory.
-        if not is_own_directory(path.lstat()):
-            raise PermissionError(f"{path} is not a private directory of this user")
-        return path
+        return Path(own_directory(str(self._path), create=create))
 
     def _run(self) -> None:
         failures = 0

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import socket
-import stat
 import sys
 import time
 from typing import NamedTuple
@@ -19,6 +18,7 @@ from coord._platform.descriptors import Descriptors
 from coord._platform.file_locks import lock, try_lock
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
+from coord._platform.temporary import own_directory, temporary_root, user_id
 
 _log = Log("coord.session")
 
@@ -51,10 +51,9 @@ class ProcessLock:
         self._path = ""
         self._touched_at = clock()
         try:
-            with ignoring(FileExistsError):
-                files.make_private_directory(_directory())
-            _sweep()
-            self._path = os.path.join(_checked_directory(), name)
+            directory = own_directory(_directory(), create=True)
+            _sweep(directory)
+            self._path = os.path.join(directory, name)
             self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             lock(self._descriptor)
             files.write_at(self._descriptor, f"{_stamp(self._descriptor)}\n{_booted_at()}\n{content}\n".encode(), 0)
@@ -87,7 +86,7 @@ class ProcessLock:
 def read(name: str) -> Record | None:
     """Return the state of a lock, or None if its file is missing, incomplete, a copy, or from another machine."""
     with ignoring(OSError, ValueError):
-        is_held, stamp, data = _probe(os.path.join(_checked_directory(), name))
+        is_held, stamp, data = _probe(os.path.join(own_directory(_directory()), name))
         recorded_stamp, booted_at, content, _ = data.decode().split("\n")
         if recorded_stamp == stamp:
             return Record(is_held, abs(float(booted_at) - _booted_at()) <= _BOOT_TOLERANCE, content)
@@ -116,9 +115,9 @@ def _booted_at() -> float:
     return time.time() - clock()
 
 
-def _sweep() -> None:
+def _sweep(directory: str) -> None:
     """If the directory is full, remove its oldest unlocked files."""
-    with os.scandir(_checked_directory()) as found:
+    with os.scandir(directory) as found:
         entries = list(found)
     if len(entries) < _FILES_MAX:
         return
@@ -129,24 +128,9 @@ def _sweep() -> None:
                     files.remove(entry.path)
 
 
-# `tempfile.gettempdir` falls back to the project's directory, and takes a lock that a fork could inherit.
-if sys.platform == "win32":
-
-    def _directory() -> str:
+def _directory() -> str:
+    if sys.platform == "win32":
         # Unlike TEMP, which services share, this directory belongs to one user.
-        base = os.environ.get("LOCALAPPDATA") or os.path.expanduser("~")
-        return os.path.abspath(os.path.join(os.environ.get("TMPDIR") or base, "coord-alive"))
-
-    _checked_directory = _directory
-
-else:
-
-    def _directory() -> str:
-        return os.path.abspath(os.path.join(os.environ.get("TMPDIR") or "/tmp", f"coord-alive-{os.geteuid()}"))
-
-    def _checked_directory() -> str:
-        path = _directory()
-        status = os.lstat(path)
-        if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
-            raise PermissionError(f"{path} is not a private directory of this user")
-        return path
+        base = os.environ.get("TMPDIR") or os.environ.get("LOCALAPPDATA") or os.path.expanduser("~")
+        return os.path.abspath(os.path.join(base, "coord-alive"))
+    return os.path.abspath(os.path.join(temporary_root(), f"coord-alive-{user_id()}"))

@@ -6,8 +6,10 @@ import os
 import stat
 import sys
 
+from coord._platform import files
+from coord._platform.interrupts import ignoring
+
 if sys.platform == "win32":
-    from coord._platform.files import is_private
     from coord._platform.windows_acl import current_user
 
     def user_id() -> int | str:
@@ -16,11 +18,11 @@ if sys.platform == "win32":
     def _default_root() -> str:
         return os.environ.get("TEMP") or os.path.expanduser("~")
 
-    def is_own_directory(found: os.stat_result) -> bool:
+    def _is_own_directory(found: os.stat_result) -> bool:
         return stat.S_ISDIR(found.st_mode) and not found.st_reparse_tag
 
     def is_own_file(descriptor: int) -> bool:
-        return is_private(descriptor)
+        return files.is_private(descriptor)
 
 else:
 
@@ -30,16 +32,25 @@ else:
     def _default_root() -> str:
         return "/tmp"
 
-    def is_own_directory(found: os.stat_result) -> bool:
-        """Return whether a result of `lstat` can be a private directory of this user.
-
-        On Windows, `lstat` shows no owner, so also check each file with `is_own_file`.
-        """
+    def _is_own_directory(found: os.stat_result) -> bool:
         return stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o077
 
     def is_own_file(descriptor: int) -> bool:
-        """Return whether no other user can have written a file in such a directory."""
+        """Return whether no other user can have written a file in an `own_directory`."""
         return True
+
+
+def own_directory(path: str, *, create: bool = False) -> str:
+    """Return `path`. Raise OSError unless it is a private directory of this user, since anyone could have created it.
+
+    On Windows, `lstat` shows no owner, so also check each file in a shared location with `is_own_file`.
+    """
+    if create:
+        with ignoring(FileExistsError):
+            files.make_private_directory(path)
+    if not _is_own_directory(os.lstat(path)):
+        raise PermissionError(f"{path} is not a private directory of this user")
+    return path
 
 
 def temporary_root() -> str:

@@ -49,7 +49,7 @@ def test_a_complete_run_without_a_terminal(workdir: Path) -> None:
     found = re.search(r"ok  (\d+) writes acknowledged, none lost.* paused writes for (\d+) ms", text)
     assert found is not None
     assert int(found[1]) >= 10
-    assert list(workdir.iterdir()) == []
+    assert leftovers(workdir) == []
 
 
 @pytest.mark.slow
@@ -66,7 +66,13 @@ def test_keep_runs_on_a_terminal_until_ctrl_c(workdir: Path, terminal: StartTerm
     assert demo.shown.rindex("\x1b[?25h") > demo.shown.rindex("\x1b[?25l")
     assert "checking once more" in demo.shown
     assert "none lost" in demo.shown
-    assert list(workdir.iterdir()) == []
+    assert leftovers(workdir) == []
+
+
+def leftovers(workdir: Path) -> list[Path]:
+    """Without /proc, all of a user's processes share a directory of lock files, which outlives them."""
+    shared = [] if Path("/proc/self").exists() else list(workdir.glob("coord-alive*"))
+    return [path for path in workdir.iterdir() if path not in shared]
 
 
 def member_pids(workdir: Path) -> list[int]:
@@ -82,7 +88,7 @@ def member_pids(workdir: Path) -> list[int]:
 
 
 def wait_until_gone(workdir: Path) -> None:
-    until(lambda: not member_pids(workdir) and not list(workdir.iterdir()), "nothing is left")
+    until(lambda: not member_pids(workdir) and not leftovers(workdir), "nothing is left")
 
 
 def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
@@ -90,7 +96,7 @@ def test_sigterm_leaves_nothing_behind(workdir: Path) -> None:
     demo.wait_for("is the leader in term")
     assert demo.end(signal.SIGTERM) == 130
     assert "Traceback" not in demo.errors
-    assert list(workdir.iterdir()) == []
+    assert leftovers(workdir) == []
     wait_until_gone(workdir)
 
 

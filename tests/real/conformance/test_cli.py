@@ -110,6 +110,7 @@ def test_the_group(here, cli):
     assert cli.json("leader")["leader"] == here.cluster.leader()
 
 
+@pytest.mark.posix
 def test_a_lock_of_the_library(here, cli, name):
     with here.lock(name, shared=True) as hold:
         assert here.name in cli("lock", "run", "--no-wait", name, program=["true"], code=5)
@@ -123,6 +124,7 @@ def test_a_lock_of_the_library(here, cli, name):
     assert cli.json("lock", "ls", name) == []
 
 
+@pytest.mark.posix
 def test_a_lock_of_the_command(here, cli, name):
     def meanwhile(environment):
         assert here.check_sequencer(environment["COORD_SEQUENCER"])
@@ -135,6 +137,7 @@ def test_a_lock_of_the_command(here, cli, name):
         assert hold.token > token
 
 
+@pytest.mark.posix
 def test_elections(here, cli, name):
     election = here.election(name)
 
@@ -160,6 +163,7 @@ def test_elections(here, cli, name):
     election.close()
 
 
+@pytest.mark.posix
 def test_jobs_exclude_each_other_and_share_their_records(here, cli, name):
     job = here.once(name, key="2026-12")(lambda: cli("once", "run", name, "2026-12", program=["false"]))
     assert job.run().outcome == "ran", "the command skips a job that the library runs"
@@ -175,6 +179,7 @@ def test_jobs_exclude_each_other_and_share_their_records(here, cli, name):
     assert here.config.entry(record_path(name, "2026-12")).expires is None, "the newest period would run again"
 
 
+@pytest.mark.posix
 def test_jobs_share_attempts_and_retry_delays(here, cli, name):
     job = here.once(name, key="monday", attempts=2, retry=1000)(lambda: 1 / 0)
     cli("once", "run", "--retry", 0, name, "monday", program=["false"], code=1)

@@ -16,8 +16,20 @@ from support.checkout import ROOT
 _VERSION = "3.12"
 _HOME = ROOT / ".tox" / "wine"
 _PYTHON = _HOME / "python"
-#: pip evaluates environment markers for the system that it runs on, so this also lists what only Windows requires.
-_PACKAGES = "pytest pytest-xdist hypothesis httpx urllib3 django flask fastapi uvicorn psycopg[binary]".split()  # noqa: SIM905
+_PACKAGES = [
+    "pytest",
+    "pytest-xdist",
+    "hypothesis",
+    "httpx",
+    "urllib3",
+    "django",
+    "flask",
+    "uvicorn",
+    "psycopg[binary]",
+]
+# The compiled part of pydantic 2 does not load under Wine 8.
+_PACKAGES += ["fastapi==0.115.12", "starlette==0.46.2", "pydantic==1.10.22"]
+#: pip evaluates environment markers for the system that it runs on, so it would not download these.
 _WINDOWS_ONLY = ["colorama", "tzdata", "pip"]
 #: The conformance suite on every entry point that needs no other server, and the tests of the platform layer.
 _DEFAULT_RUNS = (["-n", "2", "tests/real/conformance"], ["-n", "1", "-m", "", "tests/real/platform"])
@@ -63,7 +75,7 @@ def _install_checkout():
     """Download on Linux, which has the user's pip configuration, and install under Wine, which creates coord.exe."""
     with tempfile.TemporaryDirectory() as directory:
         wheels = Path(directory)
-        pip = [sys.executable, "-m", "pip", "--quiet"]
+        pip = [sys.executable, "-m", "pip", "-qq"]
         subprocess.run([*pip, "wheel", "--no-deps", "--wheel-dir", wheels, ROOT], check=True)
         (wheel,) = wheels.iterdir()
         target = ["--platform", "win_amd64", "--python-version", _VERSION, "--only-binary", ":all:"]

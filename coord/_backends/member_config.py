@@ -29,8 +29,6 @@ _log = Log("coord.host")
 
 #: The default name of the member in a single-member group.
 ALONE = "node"
-#: File descriptors needed by the member and the rest of its process, in addition to one per client.
-DESCRIPTORS = 100
 #: The valid values of `voters`.
 VOTERS = (3, 5, 7)
 #: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).

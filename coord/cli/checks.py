@@ -13,6 +13,7 @@ import re
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import metadata
 from typing import Any
@@ -20,7 +21,7 @@ from typing import Any
 import msgpack
 
 from coord._backends.dns_seeds import DnsSeeds
-from coord._backends.member_config import ALONE, DESCRIPTORS, generate_name
+from coord._backends.member_config import ALONE, generate_name
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
 from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
@@ -56,6 +57,8 @@ from coord.transports.descriptor_limit import descriptor_limit
 from coord.transports.ipc import is_listening
 
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
+#: File descriptors needed by the member and the rest of its process, in addition to one per client.
+DESCRIPTORS = 100
 
 
 @dataclass(frozen=True)
@@ -545,10 +548,15 @@ def check_descriptors(setup: MemberSetup) -> Finding | None:
     allowed = own if found is None else found
     if allowed == math.inf:
         return None
-    clients = setup.options.max_clients
-    needed = clients + DESCRIPTORS if setup.bind is not None else DESCRIPTORS
+    needed = setup.options.max_clients + DESCRIPTORS
+    purpose = f"max_clients={setup.options.max_clients}"
+    with suppress(ConfigurationError):  # `check_port` reports a malformed address
+        # One machine rarely has that many clients, and the member warns if it runs low.
+        if setup.bind is None or is_local(setup.bind):
+            needed = DESCRIPTORS
+            purpose = "a member with a few local clients"
     whose = f"process {setup.pid}" if found is not None else "a process started here"
-    text = f"{whose} has a limit of {allowed} file descriptors; max_clients={clients} needs {needed}"
+    text = f"{whose} has a limit of {allowed} file descriptors; {purpose} needs {needed}"
     why = "A member that runs out of file descriptors cannot accept clients or open its log."
     if allowed >= needed:
         return Finding("ulimit", PASSED, text, why)

@@ -17,11 +17,11 @@ import math
 import shutil
 import struct
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
 
 from coord._backends.control.errors import CommandError
+from coord._platform.child_exit import has_ended, parent_exit_hook
 from coord._platform.clock import clock
 from coord._platform.platforms import require_posix
 from coord._platform.posix import os, signal
@@ -35,7 +35,6 @@ NOT_FOUND, NOT_RUNNABLE = 127, 126
 _ENDING = available("SIGTERM", "SIGINT", "SIGHUP")
 #: A message to the watchdog: the deadline, and the process group to kill.
 _DEADLINE_MESSAGE = struct.Struct("<dq")
-_PR_SET_PDEATHSIG = 1
 
 
 class Signals:
@@ -134,7 +133,8 @@ class Child:
         self.started_at = clock()
         self._group = 0
         self._code: int | None = None
-        self._deadline, kill_on_parent_exit = kill_at, _kill_on_parent_exit(os.getpid())
+        self._deadline = kill_at
+        kill_on_parent_exit = parent_exit_hook(os.getpid())
 
         def before_exec() -> None:
             # The child sends the deadline itself, because this process may be paused as soon as it has forked.
@@ -179,7 +179,7 @@ class Child:
 
         Once the command has exited, this kills any processes that remain in its process group.
         """
-        if self._code is None and _has_ended(self._process):
+        if self._code is None and has_ended(self._process):
             # The process group id cannot be reused until the command is reaped.
             self.kill()
             self._watchdog.stop()
@@ -192,36 +192,6 @@ class Child:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 # macOS raises PermissionError for a group whose processes have all ended.
                 os.killpg(self._group, number)
-
-
-def _has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether the process has exited. The process is not reaped, so its PID cannot be reused yet.
-
-    On macOS with Python before 3.13, `os.waitid` is unavailable and the process is reaped.
-    """
-    if not hasattr(os, "waitid"):
-        return process.poll() is not None
-    return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
-
-
-def _kill_on_parent_exit(parent: int) -> Callable[[], None] | None:
-    """Return a `preexec_fn` that makes Linux kill the child when `parent` exits. Returns None if unsupported."""
-    if not sys.platform.startswith("linux"):
-        return None
-    try:
-        import ctypes  # optional in some Python builds
-
-        prctl = ctypes.CDLL(None).prctl
-    except (ImportError, AttributeError, OSError):
-        return None  # the watchdog still kills the command
-
-    def arrange() -> None:
-        prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-        if os.getppid() != parent:
-            # The parent exited before the prctl call.
-            os.kill(os.getpid(), signal.SIGKILL)
-
-    return arrange
 
 
 class _Watchdog:

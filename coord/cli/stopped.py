@@ -22,6 +22,7 @@ from coord._consensus.storage.directory import IDENTITY
 from coord._consensus.storage.offline import last_written, read_stopped
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.records import timestamp
+from coord._platform.sockets import socket_pair
 from coord.cli.output import local_time
 from coord.errors import StorageError
 
@@ -96,7 +97,7 @@ class StoredClient(ControlClient):
         super().__init__(control_address(None, stored.path))
 
     def _connect(self) -> socket.socket:
-        ours, theirs = socket.socketpair()
+        ours, theirs = socket_pair()
         self._thread = threading.Thread(target=self._serve, args=(theirs,), name="coord-control-request", daemon=True)
         self._thread.start()
         return ours

@@ -14,7 +14,6 @@ import argparse
 import contextlib
 import math
 import os
-import select
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -23,6 +22,7 @@ from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, CommandError
 from coord._backends.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RELEASE, WAITING
 from coord._platform.clock import clock
+from coord._platform.posix import select
 from coord.cli.child import Child, Signals
 from coord.cli.control import seconds
 from coord.cli.output import printable
@@ -33,8 +33,6 @@ from coord.transports.poller import wait_readable
 _MARGIN_SECONDS = 0.5
 #: Seconds to wait for a release to be acknowledged.
 _RELEASE_SECONDS = 5.0
-#: Pipe writes of up to this many bytes are atomic. POSIX guarantees 512.
-_LINE_BYTES = getattr(select, "PIPE_BUF", 512)
 
 #: Default number of seconds between SIGTERM and SIGKILL.
 _GRACE_SECONDS = 10.0
@@ -345,7 +343,8 @@ class Supervisor:
 
 def print_notice(text: str) -> None:
     """Print a line on stderr, or drop it if writing would block. A slow reader must not delay killing the command."""
-    line = f"coord: {printable(' '.join(text.split()))}"[: _LINE_BYTES // 4] + "\n"
+    # A pipe write of up to PIPE_BUF bytes is atomic.
+    line = f"coord: {printable(' '.join(text.split()))}"[: select.PIPE_BUF // 4] + "\n"
     # A closed or missing stderr must not terminate the command.
     with contextlib.suppress(OSError, ValueError):
         if select.select([], [2], [], 0)[1]:

@@ -106,7 +106,7 @@ class Lifecycle:
         Yields the deadline at which the timeout expires.
         """
         deadline, lock = clock() + timeout, self._locks.setdefault("start", threading.RLock())
-        if not wait_in_slices(partial(lock.acquire, True), min(max(0.0, timeout), threading.TIMEOUT_MAX)):
+        if not wait_in_slices(partial(lock.acquire, True), max(0.0, timeout)):
             raise self._busy("starting", timeout)
         try:
             yield deadline

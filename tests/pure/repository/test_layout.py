@@ -345,3 +345,10 @@ def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
 def test_only_the_platform_layer_locks_files() -> None:
     found = [name for name, path in SOURCES.items() if re.search(r"\.(flock|lockf)\(", path.read_text("utf-8"))]
     assert found == ["coord._platform.posix_files"]
+
+
+def test_only_the_platform_layer_and_the_transports_check_the_system() -> None:
+    found = [
+        name for name, path in SOURCES.items() if re.search(r"\b(sys\.platform|os\.name)\b", path.read_text("utf-8"))
+    ]
+    assert [name for name in found if not name.startswith(("coord._platform.", "coord.transports."))] == []

@@ -13,15 +13,18 @@ from pathlib import Path
 import pytest
 
 import coord
+from coord._backends.control.listener import address_in
 from coord._platform.platforms import is_command
 from coord._platform.threads import wait_in_slices
 from coord._platform.time_text import parse_time
-from coord.cli import measure
+from coord.cli import checks, measure
 from coord.cli.main import main
 from coord.cli.output import zoned_time
 from coord.contrib import systemd
+from coord.transports.ipc import is_listening
 from support.consoles import run
 from support.ports import free_port
+from support.waiting import until
 
 windows = pytest.mark.skipif(sys.platform != "win32", reason="platform: a rule of Windows")
 
@@ -57,8 +60,19 @@ def test_doctor_without_proc_distinguishes_the_members_port_from_a_taken_one(
     monkeypatch.setattr(measure, "read_lines", lambda path: [])
     bind = f"tcp://127.0.0.1:{free_port()}"
     with coord.Node(data_dir=tmp_path / "own", bind=bind, registry=None):
+        until(lambda: is_listening(address_in(str(tmp_path / "own"))), "the control socket")
         assert port_mark("own") == "ok"
         assert port_mark("other") == "wrong"
+
+
+@pytest.mark.parametrize(
+    ("bind", "mark"), [(None, "ok"), ("tcp://127.0.0.1:7400", "ok"), ("tcp://*:7400", "wrong"), ("malformed", "wrong")]
+)
+def test_doctor_accepts_the_descriptor_limit_of_macos_for_a_local_member(
+    bind: str | None, mark: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "descriptor_limit", lambda: 256)
+    assert checks.check_descriptors(checks.MemberSetup("data", bind=bind)).mark == mark
 
 
 @windows

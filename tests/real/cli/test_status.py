@@ -12,6 +12,7 @@ import pytest
 import coord
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, normalized, output, run
 from cli.terminal import COLOUR, CTRL_C, StartTerminal
+from support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +96,12 @@ def test_a_paused_node_does_not_block_the_others(trio: Trio) -> None:
 
 def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:
     trio.nodes["c"].end()
-    done = run("status", *trio.at(*NAMES))
+
+    def status_with_quorum():
+        done = run("status", *trio.at(*NAMES))
+        return done if done.stdout.startswith("group") else None  # during an election, a warning comes first
+
+    done = until(status_with_quorum, "a quorum of the others")
     assert done.returncode == 1
     assert done.stderr.startswith(f"coord: no node is listening at ipc://{trio.path('c')}/control.sock")
     assert [line.split()[0] for line in done.stdout.splitlines()] == ["group", "NAME", *NAMES]

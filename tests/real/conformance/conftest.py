@@ -272,7 +272,7 @@ def create(entry, deployment, adapt, started):
 
     def make(options=deployments.OPTIONS, *, same_group=False, registry=None, **settings):
         if not same_group:
-            directories.append(started.enter_context(tempfile.TemporaryDirectory(dir=deployment.directory)))
+            directories.append(tempfile.mkdtemp(dir=deployment.directory))
         directory = directories[-1]
         address = f"ipc://{directory}/c"
         member = {"name": "c", "bind": address, "peers": {"c": address}, "options": options}

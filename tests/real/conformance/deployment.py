@@ -26,6 +26,7 @@ from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY, campaign_now
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
+from support.windows import IS_WINDOWS
 
 OPTIONS = replace(STEADY, heartbeat=0.15)
 #: What the `cache` entry point caches. Tests use keys both inside and outside these prefixes.
@@ -69,7 +70,9 @@ class Deployment(ExitStack):
     def __init__(self, entry: EntryPoint) -> None:
         super().__init__()
         self.entry = entry
-        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
+        # A coordinator that stops during a job keeps its liveness lock, and Windows cannot delete an open file.
+        directory = tempfile.TemporaryDirectory(prefix="coord", ignore_cleanup_errors=IS_WINDOWS)
+        self.directory = Path(self.enter_context(directory))
 
     def start(self) -> None:
         """Start what all tests share."""

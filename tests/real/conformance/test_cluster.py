@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -86,8 +87,13 @@ def test_a_member_is_added_given_the_leadership_and_removed(create):
 @pytest.mark.needs("cluster")
 def test_the_session_of_another_coordinator_is_ended(here, connect):
     hanging = connect("hanging", replace(OPTIONS, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=0.4))
-    hanging.config.put("k", 1, ephemeral=True)
-    session = hanging.session.id
+
+    def session_of_a_key():
+        with suppress(coord.OutcomeUnknown):  # a pause of the machine can end so short a session
+            hanging.config.put("k", 1, ephemeral=True)
+            return hanging.session.id
+
+    session = until(session_of_a_key, "an ephemeral key")
     here.cluster.end_session(session, timeout=MAX_WAIT)
     until(lambda: hanging.session.id != session, "the end of the session")
     assert here.config.get("k", linearizable=True) is None

@@ -41,6 +41,8 @@ class RandomRun:
     def __init__(self, seed: int, trace: Callable[[str], None] | None = None) -> None:
         self._rng = rng = stream(seed, "faults")
         self._trace = trace
+        #: Seconds by which the server's clock has stepped back. A recovery waits until it has passed the tokens again.
+        self._stepped_back = 0.0
         self.group = Group(
             seed,
             checkpoint_rows=rng.choice((8, 20, 60)),
@@ -186,6 +188,7 @@ class RandomRun:
         if rng.random() < 0.6:
             self._say(f"the server's clock steps by {step} s")
             self._database.clock_offset += step
+            self._stepped_back += max(0, -step)
         for worker in self.group.alive:
             if rng.random() < 0.4:
                 worker.clock_offset = self._skew() if self._loses_rows else worker.clock_offset + step
@@ -217,12 +220,13 @@ class RandomRun:
         """Check that processes that only try each lock once, a minute apart, get the locks."""
         group = self.group
         self._scale_to_zero()
+        within = min(30 + self._stepped_back, _RECOVERY_SECONDS)
         for _ in range(6):
             group.run(60)
             script = group.start()
             requests = [script.acquire(name, wait=False) for name in _LOCKS]
             for request in requests:
-                group.until(partial(getattr, request, "outcome"), 30, "a non-blocking acquire")
+                group.until(partial(getattr, request, "outcome"), within, "a non-blocking acquire")
             script.stop()
             if all(request.outcome == GRANTED for request in requests):
                 return

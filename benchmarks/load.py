@@ -6,6 +6,7 @@ calls. The load patterns and the timing code are in `coord.cli.load` and `benchm
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import json
 import os
@@ -133,6 +134,35 @@ def as_worker(client: Client, call: str, start: float, offset: float, interval: 
     return to_json(result)
 
 
+def as_tasks(
+    client: Client, call: str, tasks: int, start: float, offset: float, interval: float, seconds: float
+) -> Any:
+    """Like `as_worker`, for the lock pairs of asyncio tasks. With "worker lock", each task has its own lock."""
+    names = [{"worker lock": f"task/{os.getpid()}/{number}", "shared lock": "shared"}[call] for number in range(tasks)]
+    took: list[float] = []
+    end = start + seconds
+
+    async def repeat(lock: Any) -> None:
+        due = start + offset
+        while due < end and (time.time() < end or not took):
+            if (early := due - time.time()) > 0:
+                await asyncio.sleep(early)
+            began = time.perf_counter()
+            async with lock:
+                pass
+            took.append(time.perf_counter() - began)
+            due += interval
+
+    async def run() -> float:
+        async with client.async_locks(names) as locks:
+            await asyncio.gather(*map(repeat, locks))
+            return time.time() - start
+
+    result = load.Result(asyncio.run(run()), load.Histogram())
+    result.took.add(took)
+    return to_json(result)
+
+
 def moments(client: Client, calls: int) -> Any:
     """Make sequential writes, and return the Unix times at which each write was sent and acknowledged."""
     put, found = CALLS["put"](client), []
@@ -159,6 +189,7 @@ ORDERS: dict[str, Callable[..., Any]] = {
     "in a busy host": in_a_busy_host,
     "between work": between_work,
     "as worker": as_worker,
+    "as tasks": as_tasks,
     "leader": lambda client: client.leader(),
     "hand over": lambda client: client.hand_over(),
     "syncs": lambda client: client.syncs(),

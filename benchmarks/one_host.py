@@ -3,42 +3,78 @@
 from __future__ import annotations
 
 import argparse
+import itertools
+import os
+import shutil
 import statistics
+import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
+from unittest.mock import patch
 
 from benchmarks.calls import from_json, joined
 from benchmarks.processes import LoadProcess, Ports, temporary_directory
 from benchmarks.systems import Terms
 from benchmarks.systems.redis import Redis, RedisWithoutSyncs
 from benchmarks.workloads import LOW_RATE_INTERVAL, START_SECONDS
-from coord.cli.load import Result
 
 WORKERS = 4
-_SYNCING_REDIS = "redis-py, Redis syncing every write"
+#: Milliseconds that the slow disk adds to each sync.
+SLOW_SYNC_MS = 2
+_SYNCING_REDIS = "Redis"
+_POSTGRESQL = "PostgreSQL advisory lock"
 
 
-def _run(workers: list[LoadProcess], call: str, seconds: float, step: float = 0.0) -> Result:
-    """Run `call` in all workers. They take turns every `step` seconds, or call without a pause if `step` is 0."""
-    order = {"call": call, "start": time.time() + START_SECONDS, "interval": step * len(workers), "seconds": seconds}
+class Workload(NamedTuple):
+    name: str
+    #: "worker lock" for one lock per caller, or "shared lock".
+    call: str
+    #: The asyncio tasks of each worker, or 0 for calls from its main thread.
+    tasks: int = 0
+    #: Seconds between the turns of two workers, or 0 for calls without a pause.
+    step: float = 0.0
+
+    @property
+    def is_rate(self) -> bool:
+        return self.call == "worker lock" and not self.step
+
+
+_LOW_RATE = Workload("lock pair at a low rate, p50", "worker lock", step=LOW_RATE_INTERVAL)
+_PAIRS = Workload("pairs", "worker lock")
+_WORKLOADS = [
+    _LOW_RATE,
+    _PAIRS,
+    Workload("longest wait for a contended lock", "shared lock"),
+    _LOW_RATE._replace(name="asyncio: lock pair at a low rate, p50", tasks=1),
+    _PAIRS._replace(name="asyncio: pairs, one task per worker", tasks=1),
+    _PAIRS._replace(name="asyncio: pairs, eight tasks per worker", tasks=8),
+]
+_ON_SLOW_DISK = [workload._replace(name=f"slow disk: {workload.name}") for workload in (_LOW_RATE, _PAIRS)]
+
+
+def _measure(workers: list[LoadProcess], workload: Workload, seconds: float) -> float:
+    """Run the workload in all workers. Return pairs per second if it measures a rate, and otherwise seconds."""
+    order = {
+        "call": workload.call,
+        "start": time.time() + START_SECONDS,
+        "interval": workload.step * len(workers),
+        "seconds": seconds,
+    }
+    if workload.tasks:
+        order["tasks"] = workload.tasks
+    kind = "as tasks" if workload.tasks else "as worker"
     with ThreadPoolExecutor(len(workers)) as pool:
         answers = [
-            pool.submit(worker.ask, "as worker", at="a", offset=step * number, **order)
+            pool.submit(worker.ask, kind, at="a", offset=workload.step * number, **order)
             for number, worker in enumerate(workers)
         ]
-    return joined(from_json(answer.result()) for answer in answers)
-
-
-def _measure(workers: list[LoadProcess], seconds: float) -> tuple[float, float, float]:
-    """Return the median seconds of a pair at a low rate, the pairs per second, and the longest contended pair."""
-    paced = _run(workers, "worker lock", seconds, LOW_RATE_INTERVAL)
-    busy = _run(workers, "worker lock", seconds)
-    contended = _run(workers, "shared lock", seconds)
-    return paced.took.quantile(0.5), len(busy.took) / busy.seconds, contended.took.quantile(1)
+    result = joined(from_json(answer.result()) for answer in answers)
+    return result.rate if workload.is_rate else result.took.quantile(0.5 if workload.step else 1)
 
 
 def _start(stack: ExitStack, directory: Path, dsn: str | None) -> dict[str, list[LoadProcess]]:
@@ -58,7 +94,7 @@ def _start(stack: ExitStack, directory: Path, dsn: str | None) -> dict[str, list
         print(f"Skipping Redis because it is not installed. Run: {missing}", file=sys.stderr)
     else:
         ports = Ports()
-        for name, kind in ((_SYNCING_REDIS, Redis), ("redis-py, Redis without a log", RedisWithoutSyncs)):
+        for name, kind in ((_SYNCING_REDIS, Redis), ("Redis without a log", RedisWithoutSyncs)):
             (directory / kind.__name__).mkdir()
             server = kind(directory / kind.__name__, ports, Terms())
             stack.callback(server.stop)
@@ -66,8 +102,45 @@ def _start(stack: ExitStack, directory: Path, dsn: str | None) -> dict[str, list
             server.leader()
             add(name, server.module, {"addresses": server.addresses, "patience": server.terms.patience})
     if dsn is not None:
-        add("PostgreSQL advisory lock", "postgresql", {"dsn": dsn})
+        add(_POSTGRESQL, "postgresql", {"dsn": dsn})
     return systems
+
+
+def _compare(
+    workloads: list[Workload], rounds: int, seconds: float, dsn: str | None
+) -> dict[Workload, dict[str, float]]:
+    """Return each system's median for each workload. The systems take turns within each round."""
+    results: dict[Workload, dict[str, list[float]]] = {workload: {} for workload in workloads}
+    with temporary_directory() as directory, ExitStack() as stack:
+        systems = _start(stack, directory, dsn)
+        for _, workload, name in itertools.product(range(rounds), workloads, systems):
+            if not (workload.tasks and name == _POSTGRESQL):
+                results[workload].setdefault(name, []).append(_measure(systems[name], workload, seconds))
+    return {workload: {name: statistics.median(row[name]) for name in row} for workload, row in results.items()}
+
+
+@contextmanager
+def _slow_disk() -> Iterator[None]:
+    """Delay the syncs of all processes that start in the block."""
+    with temporary_directory() as directory:
+        library = directory / "slow_disk.so"
+        source = Path(__file__).with_name("slow_disk.c")
+        subprocess.run(
+            ["cc", "-shared", "-fPIC", f"-DDELAY_MS={SLOW_SYNC_MS}", "-o", library, source, "-ldl"], check=True
+        )
+        with patch.dict(os.environ, LD_PRELOAD=str(library)):
+            yield
+
+
+def _print_table(medians: dict[Workload, dict[str, float]]) -> None:
+    names = list(medians[_PAIRS])
+    print(f"| | {' | '.join(names)} | ratio to Redis |\n|---|{'---:|' * (len(names) + 1)}")
+    for workload, row in medians.items():
+        cells = {name: f"{row[name]:,.0f}/s" if workload.is_rate else f"{1000 * row[name]:.2f} ms" for name in row}
+        ratio = ""
+        if theirs := row.get(_SYNCING_REDIS):
+            ratio = f"{row['coord'] / theirs if workload.is_rate else theirs / row['coord']:.2f}x"
+        print(f"| {workload.name} | {' | '.join(cells.get(name, '') for name in names)} | {ratio} |")
 
 
 def main() -> None:
@@ -78,22 +151,13 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.rounds < 1 or not arguments.seconds > 0:
         parser.error("--rounds and --seconds must be positive")
-    with temporary_directory() as directory, ExitStack() as stack:
-        systems = _start(stack, directory, arguments.postgresql)
-        rounds = [
-            {name: _measure(workers, arguments.seconds) for name, workers in systems.items()}
-            for _ in range(arguments.rounds)
-        ]
-    medians = {
-        name: [statistics.median(column) for column in zip(*(each[name] for each in rounds), strict=True)]
-        for name in systems
-    }
-    print("| | lock pair at a low rate, p50 | pairs | longest wait for a contended lock |\n|---|---:|---:|---:|")
-    for name, (latency, rate, wait) in medians.items():
-        print(f"| {name} | {1000 * latency:.2f} ms | {rate:,.0f}/s | {1000 * wait:,.0f} ms |")
-    if theirs := medians.get(_SYNCING_REDIS):
-        latency, rate, _ = medians["coord"]
-        print(f"\nRatio to the syncing Redis: latency {theirs[0] / latency:.2f}x, throughput {rate / theirs[1]:.2f}x")
+    medians = _compare(_WORKLOADS, arguments.rounds, arguments.seconds, arguments.postgresql)
+    if sys.platform == "linux" and shutil.which("cc"):
+        with _slow_disk():  # it cannot affect a PostgreSQL server that is already running
+            medians |= _compare(_ON_SLOW_DISK, arguments.rounds, arguments.seconds, None)
+    else:
+        print("Skipping the slow disk because it needs Linux and a C compiler.", file=sys.stderr)
+    _print_table(medians)
 
 
 if __name__ == "__main__":

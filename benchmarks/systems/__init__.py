@@ -12,7 +12,7 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
@@ -31,6 +31,10 @@ class Client(Target):
     def cached_lock(self, name: str) -> AbstractContextManager[object]:
         """Return a cached lock, or an ordinary lock if the system has no such option."""
         return self.lock(name)
+
+    def async_locks(self, names: list[str]) -> AbstractAsyncContextManager[list[Any]]:
+        """Return a context manager that yields a lock for `async with` for each name."""
+        raise NotImplementedError
 
     def leader(self) -> str | None:
         """Return the leader according to this member, or None if it knows of no leader or does not respond."""

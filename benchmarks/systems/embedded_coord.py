@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, ClassVar
 
 import coord
+import coord.aio
 from benchmarks.calls import CoordTarget
 from benchmarks.processes import Ports
 from benchmarks.systems import Client, Embedded, MemberClient, Terms
@@ -20,6 +23,11 @@ class CoordClient(CoordTarget, MemberClient):
 
     def cached_lock(self, name: str) -> coord.Lock:
         return self._node.lock(name, cached=True)
+
+    @asynccontextmanager
+    async def async_locks(self, names: list[str]) -> AsyncIterator[list[Any]]:
+        here = coord.aio.Coordinator(self._node)
+        yield [here.lock(name, fenced=True) for name in names]
 
     def leader(self) -> str | None:
         return self._node.status().leader

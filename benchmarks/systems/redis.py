@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import shutil
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from benchmarks.processes import Process
@@ -23,6 +23,7 @@ class RedisClient(Client):
 
         host, port = address.split(":")
         self._at = at
+        self._url = f"redis://{address}"
         self._redis = redis.Redis(host, int(port), socket_timeout=timeout, max_connections=CONNECTIONS)
         self._lost = redis.ConnectionError
         self._pipeline = self._redis.pipeline(transaction=False)
@@ -48,6 +49,13 @@ class RedisClient(Client):
     def lock(self, name: str) -> contextlib.AbstractContextManager[object]:
         lock: contextlib.AbstractContextManager[object] = self._redis.lock(name, timeout=LOCK_SECONDS)
         return lock
+
+    @contextlib.asynccontextmanager
+    async def async_locks(self, names: list[str]) -> AsyncIterator[list[Any]]:
+        import redis.asyncio
+
+        async with redis.asyncio.from_url(self._url) as client:
+            yield [client.lock(name, timeout=LOCK_SECONDS) for name in names]
 
     def leader(self) -> str | None:
         try:

@@ -160,9 +160,11 @@ def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
             timeout=4 * LONG_WAIT,
         )
     assert run.returncode == 0, run.stderr
-    rows = re.findall(r"\| (\w+).* \| [\d.]+ ms \| [\d,]+/s \| [\d,]+ ms \|", run.stdout)
-    assert rows == ["coord", "redis", "redis", "PostgreSQL"]
-    assert re.search(r"latency [\d.]+x, throughput [\d.]+x", run.stdout)
+    header, _, *rows = run.stdout.splitlines()
+    assert header == "| | coord | Redis | Redis without a log | PostgreSQL advisory lock | ratio to Redis |"
+    # PostgreSQL has no rows for asyncio or the slow disk.
+    assert [len(re.findall(r"[\d,.]+(?: ms|/s) \|", row)) for row in rows] == [4, 4, 4, 3, 3, 3, 3, 3]
+    assert all(re.search(r"[\d.]+x \|$", row) for row in rows)
     assert left_behind(tmp_path) == []
 
 

@@ -369,7 +369,7 @@ def test_a_hold_ends_with_its_ttl_and_the_session_stays(here, name):
     hold.renew()
     hold.renew(30)
     assert (hold.token, 0 < hold.remaining() < 30) == (token, True)
-    with suppress(coord.LockLost):  # the response may take longer than this ttl
+    with suppress(coord.LockLost, coord.OutcomeUnknown):  # the response may take longer than this ttl
         hold.renew(0.1)
     with take(here, name, ttl=1000) as successor:
         assert successor.token > token

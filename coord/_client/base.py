@@ -34,6 +34,8 @@ class SendQueue(Protocol):
 class EngineBase(ABC):
     """The base class of the member, client and etcd engines. All methods run on the loop thread."""
 
+    #: See `Engine.idle_until`.
+    idle_until: float | None = None
     options: Options
     numbering: Numbering
     outbox: SendQueue

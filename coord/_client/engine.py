@@ -19,6 +19,8 @@ class Engine(Context, Protocol):
 
     #: The error that stopped the engine permanently, or None.
     failure: CoordError | None
+    #: When a group's only member has its next heartbeat, while it is idle. Otherwise None.
+    idle_until: float | None
 
     @property
     def requests(self) -> LockRequests: ...

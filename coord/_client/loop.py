@@ -60,6 +60,8 @@ _FRAMES_PER_ITERATION = 256
 _BEAT_SECONDS = 0.25
 #: The minimum interval between two runs of `Loop.periodic_tasks`, in seconds.
 _PERIODIC_SECONDS = 0.9
+#: An idle member without peers has no beat. It wakes for the periodic tasks if they are overdue by this many seconds.
+_PERIODIC_SLACK_SECONDS = 0.15
 #: The maximum time that `stop` waits for pending log records to reach the handlers.
 _FLUSH_SECONDS = 0.5
 #: The maximum sleep between loop iterations during shutdown.
@@ -548,6 +550,8 @@ class Loop:
         self._many = in_flight > FEW_WAITERS
         if self._many or not in_flight:
             restore_switch_interval(self)
+        if engine.idle_until is not None and not self._conditions.awaited:
+            self._next_beat = beat = max(now, self._periodic_due + _PERIODIC_SLACK_SECONDS)
         if due > beat:
             due = beat
         self._due = due if due > now else now

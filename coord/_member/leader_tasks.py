@@ -89,6 +89,7 @@ class LeaderTasks:
         #: term.
         self._expiring: set[int] = set()
         self._check_at = core.now
+        self._is_idle = False
         #: Sessions renewed in this term. For any other session, the owner's lease may already have expired.
         self._known: set[int] = set()
         #: By session: the follower that forwarded its last renewal, and so serves its lock requests.
@@ -184,10 +185,22 @@ class LeaderTasks:
         for session in sessions:
             found = self._machine.sessions.get(session)
             left = self._due.get(session, then) - then if session in self._known else 0.0
-            if found is None or left < _DEFER_FRACTION * found.ttl / NANOSECONDS:
+            if found is None or self._is_idle or left < _DEFER_FRACTION * found.ttl / NANOSECONDS:
                 self._confirm([Confirmation(done)])
                 return
         self.deferred_renewals.append(Confirmation(done))
+
+    def has_work_by(self, time: float) -> bool:
+        """Return whether a session may need a heartbeat by `time`, to start its TTL, to renew it or to expire it."""
+        return bool(self.deferred_renewals) or any(self._due.get(one, time) <= time for one in self._machine.sessions)
+
+    def expect_heartbeat(self, time: float, *, is_idle: bool) -> None:
+        """Record that the next heartbeat was moved to `time`, so that the wait does not count as a pause.
+
+        While the member is idle, renewals do not wait for that heartbeat.
+        """
+        self._check_at = time
+        self._is_idle = is_idle
 
     def with_heartbeat(self) -> None:
         """Confirm leadership for the deferred renewals. The check reuses the heartbeat sent in this loop iteration."""

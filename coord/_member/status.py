@@ -5,6 +5,7 @@ Every result may be out of date a moment later.
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 from coord._consensus.raft.quorum import majority
@@ -58,7 +59,8 @@ class ReplicaStatus:
 
     def age(self, now: float) -> float:
         """Return an upper bound on the staleness of the local state, in seconds. Any thread may call this."""
-        return max(0.0, now - self._freshness.fresh_at)
+        # An idle member has no peer that could commit a write while it sleeps.
+        return max(0.0, now - max(self._freshness.fresh_at, self._replica.idle_until or -math.inf))
 
     def is_loading(self, now: float) -> bool:
         """Return whether reads must wait because this member has no data yet and its group is reachable. For one

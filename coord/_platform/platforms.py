@@ -9,6 +9,8 @@ from coord.errors import Unsupported
 
 #: Whether a member can run in a helper process.
 HAS_HELPER_PROCESSES = sys.platform != "win32"
+#: Whether `socket.shutdown` wakes another thread that is polling the socket.
+SHUTDOWN_WAKES_READER = sys.platform == "linux"
 
 
 def require_posix(feature: str, alternative: str) -> None:

@@ -25,6 +25,7 @@ from coord._features.coordinator import Coordinator
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket, owned_socket_pair
 from coord._platform.logs import blocking_logger
+from coord._platform.platforms import SHUTDOWN_WAKES_READER
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import join
 from coord.errors import CoordError
@@ -38,8 +39,8 @@ CONNECTIONS_MAX = 64
 _IDLE_SECONDS = 30.0
 #: Seconds to wait for the threads to exit after their connections are closed.
 _END_SECONDS = 1.0
-#: How often an idle connection checks whether the server is closing. On Windows, `shutdown` does not wake a reader.
-_CLOSING_CHECK_SECONDS = 0.25
+#: How often an idle connection checks whether the server is closing.
+_CLOSING_CHECK_SECONDS = _IDLE_SECONDS if SHUTDOWN_WAKES_READER else 0.25
 
 
 class ControlServer:

@@ -108,6 +108,15 @@ class DeadOwners:
     def __len__(self) -> int:
         return len(self._owners)
 
+    def is_busy(self) -> bool:
+        """Return whether a dead owner still has a session."""
+        return any(self._session_of(owner, only) for owner, only in self._owners)
+
+    @property
+    def is_polling(self) -> bool:
+        """Whether any process is monitored whose exit would not wake the member."""
+        return self._deaths is not None and bool(self._deaths.polled)
+
     def _session_of(self, owner: str, only: int) -> int:
         session = self._replica.machine.session_of(owner)
         return session if only in (0, session) else 0

@@ -33,7 +33,7 @@ class Renewals:
     def flush(self) -> None:
         """Send the queued renewals to the leader if they are due. Call this only while there is a leader."""
         replica, core = self._replica, self._replica.core
-        if not self.waiting or replica.now < self._due:
+        if not self.waiting or (replica.now < self._due and replica.idle_until is None):
             return
         self._due = replica.now + replica.options.heartbeat
         numbers, self.waiting = self.waiting, {}

@@ -298,6 +298,14 @@ class SubscriptionService:
     def is_busy(self) -> bool:
         return bool(self._watches or self._locks or self._held)
 
+    def is_idle(self) -> bool:
+        """Return whether every subscriber has received and acknowledged all updates."""
+        return (
+            not self._held
+            and all(watch.is_current and not watch.in_flight for watch in self._watches.values())
+            and not any(lock.in_flight for lock in self._locks.values())
+        )
+
     def housekeep(self) -> None:
         """Resend unacknowledged messages and advance the watches. Called once per heartbeat."""
         now = self._replica.now

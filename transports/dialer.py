@@ -7,11 +7,13 @@ libzmq's two threads, because a process may have hundreds of clients.
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import zmq
 
 from coord._platform.green_threads import is_gevent_patched
+from coord._platform.sockets import AF_UNIX
 from coord.transports import contexts
 from coord.transports.address import Target
 from coord.transports.base import Arrival
@@ -32,10 +34,14 @@ class Dialer(ZeroMQTransport):
     over the previous connection are lost.
     """
 
-    def __init__(self, *, keyless_peer: str = "", **settings: Any) -> None:
-        """Create the transport. `keyless_peer` names a peer on this machine, which needs no CURVE key."""
+    def __init__(self, *, keyless_peer: str = "", ping_interval: float = math.inf, **settings: Any) -> None:
+        """Create the transport. `keyless_peer` names a peer on this machine, which needs no CURVE key.
+
+        ping_interval: the seconds between the client's own checks that its member responds.
+        """
         super().__init__(None, **settings)
         self._keyless_peer = keyless_peer
+        self._ping_interval = ping_interval
         #: Links that may have data to read, and links that have sent a frame since they were last checked for data.
         self._readable: dict[Link, None] = {}
         self._used: dict[Link, None] = {}
@@ -59,6 +65,9 @@ class Dialer(ZeroMQTransport):
         # Set no limit, for the same reason as in `Router`. A member sends a client only what the client requested.
         dealer.setsockopt(zmq.RCVHWM, 0)
         dealer.setsockopt(zmq.MAXMSGSIZE, self._auth_for(target, key).frame_limit(self._max_frame_bytes))
+        if target.family == AF_UNIX and self._ping_interval <= self._heartbeat_interval / 2:
+            # Each heartbeat would wake the member. The kernel reports its exit, and the client detects a pause sooner.
+            dealer.setsockopt(zmq.HEARTBEAT_IVL, 0)
         return dealer
 
     def _mark_readable(self, link: Link) -> None:

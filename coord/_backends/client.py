@@ -283,6 +283,7 @@ class ClientBackend:
     def _transport(self) -> Transport:
         return Dialer(
             keyless_peer=self._keyless_peer,
+            ping_interval=self._caller.options.keepalive,
             keys=self._keys,
             name_of=sender_name,
             max_frame_bytes=self._caller.options.max_frame_bytes,

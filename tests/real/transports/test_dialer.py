@@ -12,8 +12,11 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import zmq
 
+from coord._platform.sockets import AF_UNIX
 from coord.errors import ConfigurationError
+from coord.transports.address import Target
 from coord.transports.base import DOWN, GONE, UP, Arrival, Transport
 from coord.transports.dialer import Dialer
 from coord.transports.memory import MemoryNetwork, MemoryTransport
@@ -233,6 +236,15 @@ def _raw(address: str) -> socket.socket:
     connection = socket.create_connection((host, int(port)))
     handshake(connection, READY_DEALER)
     return connection
+
+
+@pytest.mark.parametrize(
+    ("family", "ping_interval", "has_heartbeats"), [(AF_UNIX, 1, False), (AF_UNIX, 6, True), (socket.AF_INET, 1, True)]
+)
+def test_frequent_pings_replace_local_heartbeats(start: Make, family, ping_interval, has_heartbeats) -> None:
+    dialer = start(Dialer(ping_interval=ping_interval)).transport
+    with dialer._make_dealer("server", Target("", family, ""), b"") as dealer:
+        assert bool(dealer.getsockopt(zmq.HEARTBEAT_IVL)) == has_heartbeats
 
 
 def test_replies_to_a_client_that_does_not_read_are_bounded(start: Make) -> None:

@@ -50,7 +50,7 @@ INLINE = "side-"
 class ClientSimulation(Simulation):
     """Three members, and clients on separate hosts."""
 
-    def __init__(self, seed: int, clients: int = 3, *, rough: bool = True) -> None:
+    def __init__(self, seed: int, clients: int = 3, *, rough: bool = True, names: tuple[str, ...] = NAMES) -> None:
         self.rng = random.Random(seed)
         conditions = NetworkConditions()
         conditions.delay, conditions.jitter = 0.002, 0.01
@@ -58,8 +58,8 @@ class ClientSimulation(Simulation):
             conditions.loss, conditions.duplicate, conditions.late, conditions.late_by = 0.02, 0.02, 0.02, 0.3
         super().__init__(
             seed,
-            NAMES,
-            dict.fromkeys(NAMES, OPTIONS),
+            names,
+            dict.fromkeys(names, OPTIONS),
             conditions=conditions,
             hardware=Hardware(sync_time=0.002, snapshot_time=0.01, segment_bytes=1 << 16),
             watcher=DiskWatcher(),
@@ -71,7 +71,7 @@ class ClientSimulation(Simulation):
         self.inline_calls: dict[str, Callable[[bytes | None], None]] = {}
         #: Every token granted, in the order of the notifications.
         self.tokens: list[int] = []
-        for name in NAMES:
+        for name in names:
             self.start(name)
 
     def _arrived(self, target: str, source: str, frame: bytes) -> None:

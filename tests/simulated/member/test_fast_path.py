@@ -21,7 +21,9 @@ def group():
 
 def test_most_iterations_under_load_are_fast(group, monkeypatch):
     end, full = Replica._end_full_iteration, []
-    monkeypatch.setattr(Replica, "_end_full_iteration", lambda replica: full.append(replica) or end(replica))
+    monkeypatch.setattr(
+        Replica, "_end_full_iteration", lambda replica, *rest: full.append(replica) or end(replica, *rest)
+    )
     leader = group.leader()
     for number in range(200):
         leader.config["k"] = number

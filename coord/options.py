@@ -196,7 +196,7 @@ class Options:
     #: The maximum rate at which this member downloads a snapshot after falling far behind, in bytes per second.
     #: Default: 0, which means unlimited.
     snapshot_bytes_per_second: int = 0
-    #: The preallocated size of a log segment file, in bytes. Default: 16 MiB.
+    #: The full size of a preallocated log segment, in bytes. Default: 16 MiB. Segments double from 512 KiB up to it.
     wal_segment_bytes: int = 16 * MIB
     #: Where the log is synced to disk. Default: "auto". "inline" syncs on the background thread, and "thread" on a
     #: dedicated thread. "auto" syncs inline while syncs average under 5 ms and either the fastest take under 1 ms or

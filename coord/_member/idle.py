@@ -45,7 +45,8 @@ class IdleHeartbeats:
             # The member must wake for its own session anyway.
             until = min(replica.now + _IDLE_SECONDS, replica.own.deadline())
             if replica.now < leading.heartbeat_due < until and self._is_idle() and not tasks.has_work_by(until):
-                replica.idle_until = leading.heartbeat_due = until
+                replica.idle_until = until
+                replica.core.schedule_heartbeat(until)
                 tasks.expect_heartbeat(until, is_idle=True)
             elif replica.idle_until is not None:
                 replica.idle_until = None
@@ -57,7 +58,7 @@ class IdleHeartbeats:
                 replica.idle_until = None
                 interval = replica.options.heartbeat
                 regular = replica.now + interval - (replica.now - self._heartbeat_at) % interval
-                leading.heartbeat_due = min(leading.heartbeat_due, regular)
+                replica.core.schedule_heartbeat(min(leading.heartbeat_due, regular))
             tasks.expect_heartbeat(leading.heartbeat_due, is_idle=replica.idle_until is not None)
 
     def _is_idle(self) -> bool:

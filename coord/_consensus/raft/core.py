@@ -252,6 +252,12 @@ class Core(RaftState):
         if (sender, term) == (self.leader, self.term) and self.leading is None:
             self.clock_base = max(self.clock_base, time)
 
+    def schedule_heartbeat(self, at: float) -> None:
+        """Move the leader's next heartbeat. Only a leader without followers may postpone it."""
+        assert self.leading is not None
+        assert at <= self.leading.heartbeat_due or not self.leading.progress
+        self.leading.heartbeat_due = at
+
     def schedule_election(self, at: float) -> None:
         """Set the time at which the election timer expires. Pass infinity to stop the timer until Raft next resets
         it."""

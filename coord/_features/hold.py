@@ -17,13 +17,14 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from coord._client.lease import REVOKED, TTL, HoldLease, Lease
-from coord._client.lock_request import BORROWED, OVER, LockRequest, ignore, refusal
+from coord._client.lock_request import OVER, LockRequest, ignore, refusal
 from coord._client.loop import Loop
 from coord._consensus.machine import commands, replies
 from coord._durations import in_seconds
 from coord._features import blocks
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_release
+from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.checks import FOREVER, check_ttl
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -231,46 +232,7 @@ class Hold:
         Raises NotHeld if the lock was already released or lost, and OutcomeUnknown on timeout. Even after an exception,
         the hold has ended and the release continues in the background.
         """
-        self._check_process()
-        self._request.promises.clear()
-        if is_awaited():
-            # The garbage collector is running a finalizer on a thread that must not block.
-            give_up(self)
-            return
-        loop, request = self._loop, self._request
-        waiter, deadline = loop.waiter(), loop.clock() + self._caller.default_timeout
-        try:
-            announce_release(self)
-            was_held = self.held()
-            if not self._mark_ended(RELEASED):
-                raise NotHeld(f"{self._kind} {self.name!r} cannot be released: {self._explain_end()}")
-            request.cached &= was_held
-            if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
-                return
-            if request.cached or not was_held:
-                loop.post(partial(loop.engine.requests.release, request, waiter.done))
-            elif send_release(loop, request, waiter.done, deadline):
-                return
-            waiter.wait(deadline - loop.clock())
-        except NotHeld:
-            raise
-        except BaseException:
-            # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
-            self._mark_ended(RELEASED)
-            request.cached = False
-            loop.post(partial(loop.engine.requests.release, request, ignore))
-            raise
-        answer = waiter.answer
-        if answer is None:
-            raise OutcomeUnknown(
-                f"The group did not confirm the release of {self._kind} {self.name!r} within "
-                f"{self._caller.default_timeout:g} s. The release continues in the background, and will complete no "
-                "later than the end of the session."
-            )
-        if isinstance(answer, CoordError):
-            raise copy_error(answer)
-        if answer[0] == replies.NOT_HELD and not was_held:
-            raise NotHeld(f"{self._kind} {self.name!r} was lost before it was released: its lease had run out")
+        run(release_steps(self, self._loop.waiter))
 
     def downgrade(self) -> int:
         """Atomically convert an exclusive lock to a shared lock, and return the new token.
@@ -472,25 +434,51 @@ def give_up(hold: Hold) -> None:
         hold._loop.post(partial(hold._loop.engine.requests.abandon, hold._request))
 
 
-def announce_release(hold: Hold) -> None:
-    """Notify a framework's plugin that the current thread or task is about to release `hold`."""
-    if hold._before_release is not None and not hold._end:
-        hold._before_release(hold._request.metric_label)
-
-
-def release_if_borrowed(hold: Hold) -> bool:
-    """Release a hold that came from the cache, and return True. Return False if the release would have to block."""
-    announce_release(hold)  # a blocking release continues on another thread, which cannot identify the calling task
-    request, loop = hold._request, hold._loop
-    if not (
-        request.cached
-        and request.state == BORROWED
-        and hold.held()
-        and loop.engine.requests.release_locally(request, loop.clock())
-    ):
-        return False
-    hold._mark_ended(RELEASED)
-    return True
+def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps:
+    """Implement `Hold.release` for threads and tasks. The release has started before the first step is yielded."""
+    hold._check_process()
+    hold._request.promises.clear()
+    if is_awaited():
+        # The garbage collector is running a finalizer on a thread that must not block.
+        give_up(hold)
+        return
+    loop = hold._loop
+    request = hold._request
+    waiter = new_waiter()
+    deadline = loop.clock() + hold._caller.default_timeout
+    try:
+        if hold._before_release is not None and not hold._end:
+            hold._before_release(request.metric_label)
+        was_held = hold.held()
+        if not hold._mark_ended(RELEASED):
+            raise NotHeld(f"{hold._kind} {hold.name!r} cannot be released: {hold._explain_end()}")
+        request.cached &= was_held
+        if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
+            return
+        if request.cached or not was_held:
+            loop.post(partial(loop.engine.requests.release, request, waiter.done))
+        elif (yield from send_release(loop, request, waiter, deadline)):
+            return
+        yield WaitStep(waiter, deadline - loop.clock())
+    except NotHeld:
+        raise
+    except BaseException:
+        # A KeyboardInterrupt may arrive before the release was posted. Posting it twice is safe.
+        hold._mark_ended(RELEASED)
+        request.cached = False
+        loop.post(partial(loop.engine.requests.release, request, ignore))
+        raise
+    answer = waiter.answer
+    if answer is None:
+        raise OutcomeUnknown(
+            f"The group did not confirm the release of {hold._kind} {hold.name!r} within "
+            f"{hold._caller.default_timeout:g} s. The release continues in the background, and will complete no "
+            "later than the end of the session."
+        )
+    if isinstance(answer, CoordError):
+        raise copy_error(answer)
+    if answer[0] == replies.NOT_HELD and not was_held:
+        raise NotHeld(f"{hold._kind} {hold.name!r} was lost before it was released: its lease had run out")
 
 
 def lapse(hold: Hold, reason: str) -> None:
@@ -518,14 +506,24 @@ def leave(hold: Hold, error: BaseException | None) -> None:
 
     Raises LockLost if the lock was lost, unless the block raised its own exception, `error`.
     """
+    run(leave_steps(hold, error))
+
+
+def leave_steps(
+    hold: Hold, error: BaseException | None, new_waiter: Callable[[], ResponseWaiter] | None = None
+) -> Steps:
+    """Implement `leave`. A task passes `new_waiter`."""
     held = False
     try:
         hold._request.promises.clear()
         held = hold.held()
-        if not hold._end:
-            hold.release()
-        elif hold._ended == LOST:
-            raise hold._why_not_held()
+        if hold._end:
+            if hold._ended == LOST:
+                raise hold._why_not_held()
+        elif new_waiter is None:
+            hold.release()  # a leadership overrides it
+        else:
+            yield from release_steps(hold, new_waiter)
     except CoordError as problem:
         if error is not None:
             _log.warning("%s %r: %s", hold._kind, hold.name, problem)
@@ -536,7 +534,7 @@ def leave(hold: Hold, error: BaseException | None) -> None:
             f"{hold._kind} {hold.name!r} was no longer held at the end of its block: {problem}"
         ) from problem
     except BaseException:
-        # A KeyboardInterrupt arrived before the release started.
+        # A KeyboardInterrupt may have arrived before the release started.
         give_up(hold)
         raise
 

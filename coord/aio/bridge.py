@@ -32,9 +32,10 @@ T = TypeVar("T")
 
 #: Threads in each pool. Further calls queue.
 THREADS = 32
-#: The pools. An update waits for the application's function, which may make other calls, and those calls may wait for a
-#: release. With a single pool, they could deadlock.
-_CALLS, _UPDATES, _CLEANUP = "calls", "updates", "cleanup"
+#: The pools. An update waits for the application's function, which may make other calls. With a single pool, they could
+#: deadlock.
+_CALLS = "calls"
+_UPDATES = "updates"
 #: A call that has queued for longer than this many seconds has the delay deducted from its timeout.
 _QUEUED_SECONDS = 0.05
 
@@ -149,15 +150,11 @@ class Bridge:
         finally:
             abandoned.set()
 
-    def finish(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
-        """Start a short blocking call that completes even if the task is cancelled or the event loop ends."""
-        return outcome_of(self.submit(partial(function, *arguments), _CLEANUP))
-
     def end_work(self, function: Callable[..., T], /, *arguments: Any) -> asyncio.Future[T]:
         """Start a call such as `resign` or `stop`, which blocks until the hooks have returned.
 
-        As with `finish`, the call completes even if the task is cancelled. A call made from a hook runs on that hook's
-        thread, so that the synchronous code does not wait for the calling hook.
+        The call completes even if the task is cancelled or the event loop ends. A call made from a hook runs on that
+        hook's thread, so that the synchronous code does not wait for the calling hook.
         """
         self.callbacks.bind()
         return outcome_of(spawn(partial(function, *arguments), hook_thread()))

@@ -18,7 +18,9 @@ from coord._client.prefixes import PrefixIndex
 from coord._client.proposals import Proposal
 from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
-from coord._consensus.machine import commands, replies
+from coord._consensus.machine import command_checks, commands, replies
+from coord._consensus.machine.fields import NAME
+from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
 from coord._consensus.wire.client_codec import decode_from_member, encode
 from coord._consensus.wire.client_messages import (
     INLINE_ENTRY_BYTES_MAX,
@@ -105,6 +107,19 @@ def needs_sending(remote: Remote, proposal: Proposal) -> bool:
     The result is False if the loop thread has already taken over the write.
     """
     return not proposal.sent or remote.take_back(proposal)
+
+
+def keep_queue_order(remote: Remote, name: str) -> None:
+    """Resend a pending inline request for the lock `name`, so that the next request cannot overtake it.
+
+    Tasks queue for a lock in the order of their calls, but the member reads its connections in any order. Call this on
+    the loop thread.
+    """
+    for proposal in remote.inline_writes.copy():
+        if proposal.kind == commands.ACQUIRE and not proposal.abandoned:
+            command = command_checks.unpack(proposal.entry[ENTRY_OVERHEAD_BYTES:])
+            if command[NAME] == name and remote.take_back(proposal):
+                remote.enqueue((proposal,))
 
 
 def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:

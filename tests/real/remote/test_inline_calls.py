@@ -5,7 +5,7 @@ import os
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -17,11 +17,11 @@ from coord._client.remote import engine as remote
 from coord._consensus.machine import commands, lock_table
 from coord._consensus.machine.commands import WINDOW
 from coord._consensus.wire.client_messages import LockUpdate
-from coord._consensus.wire.version import NEWEST
 from coord._features.calls import inline_caller
 from coord._features.hold import give_up
 from coord._platform import gil
 from coord.transports import inline_connection
+from remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
 from support import interruptions
 from support.waiting import MAX_WAIT, until
 
@@ -32,31 +32,9 @@ LONG = {"timeout": 2 * MAX_WAIT}
 
 @pytest.fixture
 def client(three, monkeypatch):
-    """A client of a follower. Its timeouts are long, so a slow machine does not push it onto the general path."""
-    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
-    monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 3 * MAX_WAIT)
-    monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
-    member = three.followers()[0]
-    until(lambda: engine(member).core.membership.protocol == NEWEST, "the version is in force")
-    made = three.client(addresses=three.peers[member.name])
+    made = inline_client(three, monkeypatch)
     made.config.put("k", 0)
     return made
-
-
-def engine(coordinator):
-    return coordinator._caller.running_loop().engine
-
-
-@contextmanager
-def blocked_loop(coordinator):
-    """Block the coordinator's background thread, in a timer because lock calls wait for posted functions."""
-    arrived, go_on = threading.Event(), threading.Event()
-    coordinator._caller.running_loop().later(0, lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
-    assert arrived.wait(MAX_WAIT)
-    try:
-        yield
-    finally:
-        go_on.set()
 
 
 at_line = partial(interruptions.at_line, inside=inline_caller.inline_write)
@@ -228,14 +206,6 @@ def locker(client, monkeypatch):
     monkeypatch.setattr(client._caller, "default_timeout", 2 * MAX_WAIT)
     with client.lock("warm-up"):
         return client
-
-
-def assert_nothing_is_left(client):
-    remote = engine(client)
-    locks = remote.machine.locks
-    client._caller.running_loop().wake()
-    until(lambda: not (remote.requests or remote.numbering or locks._held or locks._waiting), "the cleanup")
-    assert not client.lock("l").locked()
 
 
 def after_the_reply(monkeypatch, act):

@@ -1,0 +1,44 @@
+"""Helpers for the tests of inline calls."""
+
+import threading
+from contextlib import contextmanager
+
+from coord._client.remote import engine as remote
+from coord._consensus.wire.version import NEWEST
+from coord._features.calls import inline_caller
+from coord.transports import inline_connection
+from support.waiting import MAX_WAIT, until
+
+
+def inline_client(three, monkeypatch):
+    """Return a client of a follower. Its timeouts are long, so a slow machine does not cause general calls."""
+    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 3 * MAX_WAIT)
+    monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
+    member = three.followers()[0]
+    until(lambda: engine(member).core.membership.protocol == NEWEST, "the version is in force")
+    return three.client(addresses=three.peers[member.name])
+
+
+def engine(coordinator):
+    return coordinator._caller.running_loop().engine
+
+
+@contextmanager
+def blocked_loop(coordinator):
+    """Block the coordinator's background thread, in a timer because lock calls wait for posted functions."""
+    arrived, go_on = threading.Event(), threading.Event()
+    coordinator._caller.running_loop().later(0, lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
+    assert arrived.wait(MAX_WAIT)
+    try:
+        yield
+    finally:
+        go_on.set()
+
+
+def assert_nothing_is_left(client):
+    remote = engine(client)
+    locks = remote.machine.locks
+    client._caller.running_loop().wake()
+    until(lambda: not (remote.requests or remote.numbering or locks._held or locks._waiting), "the cleanup")
+    assert not client.lock("l").locked()

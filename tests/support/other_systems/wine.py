@@ -31,8 +31,8 @@ _PACKAGES = [
 _PACKAGES += ["fastapi==0.115.12", "starlette==0.46.2", "pydantic==1.10.22"]
 #: pip evaluates environment markers for the system that it runs on, so it would not download these.
 _WINDOWS_ONLY = ["colorama", "tzdata", "pip"]
-#: The conformance suite on every entry point that needs no other server, and the tests of the platform layer.
-_DEFAULT_RUNS = (["-n", "2", "tests/real/conformance"], ["-n", "1", "-m", "", "tests/real/platform"])
+#: The tests of the platform layer, and the conformance suite on every entry point that needs no other server.
+_DEFAULT_RUNS = (["-n", "1", "-m", "", "tests/real/platform"], ["-n", "3", "tests/real/conformance"])
 
 
 def main():

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 
+from coord._client.lock_requests import LockRequests
 from coord._member.clients.service import Service
 from coord._member.membership_requests import MembershipRequests
 from coord._member.state import ReplicaState
@@ -22,9 +23,12 @@ _SESSIONS_MAX = 16
 class IdleHeartbeats:
     """Postpones the leader's next heartbeat, and maintains `ReplicaState.idle_until`."""
 
-    def __init__(self, replica: ReplicaState, service: Service, membership_requests: MembershipRequests) -> None:
+    def __init__(
+        self, replica: ReplicaState, service: Service, requests: LockRequests, membership_requests: MembershipRequests
+    ) -> None:
         self._replica = replica
         self._service = service
+        self._requests = requests
         self._membership_requests = membership_requests
         self._heartbeat_at = -math.inf
         #: The end of the log at the last heartbeat.
@@ -70,6 +74,6 @@ class IdleHeartbeats:
         return (
             replica.machine.applied_index == self._last_index
             and len(replica.machine.sessions) <= _SESSIONS_MAX
-            and not (len(replica.numbering) or len(self._membership_requests) or replica.requests.needs_housekeeping)
+            and not (len(replica.numbering) or len(self._membership_requests) or self._requests.needs_housekeeping)
             and self._service.is_idle()
         )

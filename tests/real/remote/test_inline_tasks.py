@@ -6,9 +6,10 @@ import itertools
 import os
 import random
 import sys
+import time
 import types
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
@@ -153,6 +154,30 @@ def test_synchronous_calls_on_a_blocked_event_loop(here, monkeypatch):
     for number in (ACQUIRE, RELEASE):
         asyncio.run(at_await(number, block, with_block(here)))
         settle(here.sync)
+
+
+def test_a_timely_grant_counts_if_the_event_loop_is_blocked_past_the_timeout(three, here, monkeypatch):
+    def block():
+        until(lambda: other.describe().waiting, "the request is queued")
+        other.release()
+        until(lambda: engine(here).machine.locks._held, "the grant")
+        time.sleep(timeout)
+        monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
+        # Let the task resume before the background thread does.
+        stack.enter_context(blocked_loop(here.sync))
+        asyncio.get_running_loop().call_later(0.05, stack.close)
+
+    async def use():
+        async with here.lock("l", timeout=timeout):
+            pass
+
+    timeout = 0.1
+    other = three.leader().lock("l")
+    other.acquire()
+    monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 0.001)
+    with ExitStack() as stack:
+        asyncio.run(at_await(ACQUIRE, block, use()))
+    settle(here.sync)
 
 
 def test_an_event_loop_that_is_closed_during_a_call_leaks_no_lock(here):

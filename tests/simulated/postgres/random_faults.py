@@ -210,6 +210,8 @@ class RandomRun:
         last = group.start()
         for name in _LOCKS:
             last.release(group.hold(last, name, _RECOVERY_SECONDS))
+        # A worker that was partitioned a moment ago still looks settled.
+        group.run(max(0.0, *(worker.link.blocked_until - self._timeline.now for worker in group.alive)))
         group.until(partial(self._has_settled, last), 100, "dead sessions and keys to expire")
         for worker in group.alive:
             require(group.answer(worker.read()) is None, "stuck", f"{worker.name} cannot read")

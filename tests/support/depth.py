@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from support.checkout import TESTS
+from support.windows import IS_WINDOWS
 
 #: The files and directories of the README's command. They must not need root, a server, a second Python, or a module
 #: beyond those of `[testenv]` in tox.ini. Together they should take about five minutes on two cores.
@@ -32,6 +33,8 @@ QUICK = [
         "real/security/test_connections.py",
     )
 ]
+if IS_WINDOWS:  # only these tests have been ported
+    QUICK = [TESTS / "real/conformance", TESTS / "real/platform"]
 #: The entry points on which the README's command runs the conformance suite: the forms of `coord.open`.
 QUICK_ENTRY_POINTS = ("open", "worker", "helper", "fork", "aio-open")
 #: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on the newest Python,

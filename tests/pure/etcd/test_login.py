@@ -103,6 +103,7 @@ def test_a_password_file_is_followed_across_chdir_and_removal(file, monkeypatch)
     assert address.password == "rotated" and "rotated" not in repr(address)
 
 
+@pytest.mark.skipif(not os.path.isdir("/dev/fd"), reason="platform: Linux has /dev/fd only with /proc")
 def test_a_password_from_a_pipe_is_read_once():
     source, sink = os.pipe()
     os.write(sink, b"secret\n")

@@ -202,6 +202,9 @@ class Options:
     #: dedicated thread. "auto" syncs inline while syncs average under 5 ms and either the fastest take under 1 ms or
     #: the write follows an idle period. Otherwise it uses the dedicated thread.
     fsync: Literal["auto", "thread", "inline"] = "auto"
+    #: Whether every lock command waits for the disk, even on a single member without a network address. Default: False.
+    #: Set it if holders can outlive the member's machine, as when its Unix socket is forwarded to another machine.
+    sync_locks: bool = False
 
     # Metrics.
 

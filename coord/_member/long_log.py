@@ -35,7 +35,7 @@ def load_log(name: str, start: InitialState, storage: Storage, options: Options)
     size = sum(batch.extent.size for batch in old)
     if size > max(options.snapshot_bytes, start.snapshot.size if start.snapshot else 0):
         _log.info("%s: replacing %d bytes of the log with a snapshot before starting", name, size)
-        machine, meta = _replay(start, old, storage, options)
+        machine, meta = replay(start, old, storage, options)
         try:
             meta = snapshots.save(storage, meta, machine.capture().chunks())
         except OSError as error:
@@ -48,11 +48,11 @@ def load_log(name: str, start: InitialState, storage: Storage, options: Options)
                 membership_index=meta.membership_index,
                 batches=start.batches[len(old) :],
             )
-    return replace(start, batches=[_load(one) if isinstance(one, StoredBatch) else one for one in start.batches])
+    return replace(start, batches=[_load(one) for one in start.batches])
 
 
-def _replay(
-    start: InitialState, batches: Sequence[StoredBatch], storage: Storage, options: Options
+def replay(
+    start: InitialState, batches: Sequence[Batch], storage: Storage, options: Options
 ) -> tuple[Machine, SnapshotMeta]:
     """Apply `batches` one at a time. Return the resulting state and its snapshot metadata."""
     machine = Machine(history_revisions=0)
@@ -70,7 +70,9 @@ def _replay(
     )
 
 
-def _load(batch: StoredBatch) -> Batch:
+def _load(batch: Batch) -> Batch:
+    if not isinstance(batch, StoredBatch):
+        return batch
     try:
         return read_batch(batch.data)
     except (OSError, ValueError) as error:

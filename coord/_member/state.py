@@ -7,7 +7,7 @@ only this class, and receives the siblings that it uses as constructor arguments
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from coord._client.base import EngineBase
 from coord._client.counters import Counters
@@ -48,6 +48,8 @@ class ReplicaState(EngineBase):
     """A member's identity, clock, Raft core and replicated state. Only the background thread modifies them."""
 
     outbox: Outbox
+    #: See `coord._member.unsynced_locks.Gaps`.
+    gaps: Container[int] = ()
 
     def __init__(
         self,

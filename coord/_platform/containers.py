@@ -1,4 +1,7 @@
-"""Detects a directory that belongs to one container, so that replicas do not share it and a release deletes it."""
+"""Detects a directory that belongs to one container, so that replicas do not share it and a release deletes it.
+
+Also recognizes local file systems.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,8 @@ _PLATFORMS = {
 _MARKERS = {"/.dockerenv": "Docker", "/run/.containerenv": "Podman"}
 _MOUNTS = "/proc/self/mountinfo"
 _EPHEMERAL_TYPES = ("overlay", "fuse.fuse-overlayfs", "tmpfs")
+#: File systems whose unsynced writes stay in this kernel's page cache, and that no other machine can mount meanwhile.
+_LOCAL_TYPES = ("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs", "overlay", "tmpfs")
 
 
 class _Mount(NamedTuple):
@@ -45,6 +50,12 @@ def ephemeral_platform(directory: str, environment: Mapping[str, str] = os.envir
     # A marker proves less than a variable: it also exists on a virtual machine whose disk was built from an image.
     # Heroku has no volumes.
     return platform if mount.path == "/" or platform == "Heroku" else ""
+
+
+def is_on_local_file_system(directory: str) -> bool:
+    """Return whether `directory` is known to be on a local file system. Only Linux provides that information."""
+    mount = _mount_of(os.path.realpath(directory))
+    return mount is not None and mount.kind in _LOCAL_TYPES
 
 
 def _mount_of(directory: str) -> _Mount | None:

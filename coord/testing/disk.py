@@ -281,8 +281,8 @@ class SimStorage(DiskStorage):
                 self._fail(error)
                 self._progress()
 
-    def _write_group(self, group: Group) -> None:
-        super()._write_group(group)
+    def _write_group(self, group: Group, *, sync: bool = True) -> None:
+        super()._write_group(group, sync=sync)
         if self.failure is None:
             self._disk.settle(self._durable)
 

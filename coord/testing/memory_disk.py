@@ -212,6 +212,13 @@ class MemoryDisk:
         for change in self._take_pending(file):
             change.apply(file)
 
+    def sync_path(self, path: str) -> None:
+        handle = self._new_handle(self._file(path))
+        try:
+            self.sync(handle)
+        finally:
+            self._handles.pop(handle, None)
+
     def close(self, handle: int) -> None:
         self._begin("close")
         self._opened(handle)

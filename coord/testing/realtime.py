@@ -94,6 +94,10 @@ class Disk:
         with self._lock:
             self._disk.sync(handle)
 
+    def sync_path(self, path: str) -> None:
+        with self._lock:
+            self._disk.sync_path(path)
+
     def close(self, handle: int) -> None:
         with self._lock:
             self._disk.close(handle)

@@ -18,6 +18,7 @@ COMPARES: Final = 4
 OPERATIONS: Final = 5
 COMMIT_ID: Final = 6
 LOCK_VALUE: Final = 7
+ACQUIRE_DELAY: Final = 9
 HOLD_TTL: Final = 12
 
 # A comparison or an operation of a transaction.

@@ -12,6 +12,7 @@ from typing import Protocol
 from coord._consensus.raft.batch import Batch
 from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
 from coord._consensus.storage.extents import Extent
+from coord._consensus.storage.unsynced import Tail
 
 
 @dataclass(slots=True)
@@ -34,6 +35,8 @@ class Recovered:
     notes: list[str] = field(default_factory=list)
     #: The pieces of the acceptor's snapshot, then its later writes.
     acceptor: list[bytes | Extent] = field(default_factory=list)
+    #: Unless this is SYNCED, a member must call `Storage.repair_tail` before it writes.
+    tail: Tail = Tail.SYNCED
 
 
 class Storage(Protocol):
@@ -60,6 +63,10 @@ class Storage(Protocol):
         """
         ...
 
+    def repair_tail(self, batches: list[Batch]) -> None:
+        """Append `batches` atomically and durably, and then reset `Recovered.tail`. Blocks, and raises StorageError."""
+        ...
+
     def write(self, persist: Persist) -> None:
         """Append a `Persist` to the write queue. Does not block on disk I/O when a sync thread is in use."""
         ...
@@ -69,7 +76,10 @@ class Storage(Protocol):
         ...
 
     def durable(self) -> int:
-        """Return the highest `Persist.seq` known to be on disk. All earlier writes are on disk too."""
+        """Return the highest `Persist.seq` known to be on disk. All earlier writes are on disk too.
+
+        A write without `needs_sync` may count as soon as the kernel has it.
+        """
         ...
 
     def on_progress(self, callback: Callable[[], None]) -> None:

@@ -201,6 +201,12 @@ class DataDirectory:
             lock, self._lock = self._lock, None
             self.files.close(lock)
 
+    def detach_lock(self) -> Callable[[], None]:
+        """Close the directory but keep it locked. Return the function that releases the lock."""
+        keeper = DataDirectory(self.files, self.path, self._lock, self.identity)
+        self._lock = None
+        return keeper.close
+
     def release_in_child(self) -> None:
         """Close the lock file in a forked child. The parent keeps the lock (pitfall 49)."""
         self.close()

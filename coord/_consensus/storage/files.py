@@ -77,6 +77,10 @@ class Files(Protocol):
         """Make the file's contents and size durable. Use `sync_directory` to make its name durable."""
         ...
 
+    def sync_path(self, path: str) -> None:
+        """Like `sync`, for a file that another process wrote. Raises any writeback error that no sync has reported."""
+        ...
+
     def close(self, handle: int) -> None: ...
 
     def rename(self, old: str, new: str) -> None:
@@ -211,6 +215,13 @@ class OsFiles:
 
     def sync(self, handle: int) -> None:
         files.sync(handle)
+
+    def sync_path(self, path: str) -> None:
+        descriptor = self._open(path, _READ)
+        try:
+            files.sync(descriptor)
+        finally:
+            self._close(descriptor)
 
     def close(self, handle: int) -> None:
         # A forked child shares its parent's file lock. The owner therefore unlocks explicitly, so that a surviving

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from coord._consensus.raft.batch import MEMBERSHIP, Batch
 from coord._consensus.raft.membership import Membership, membership_in
 from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
-from coord._consensus.storage import acceptor
+from coord._consensus.storage import acceptor, unsynced
 from coord._consensus.storage import directory as directories
 from coord._consensus.storage.directory import (
     IDENTITY,
@@ -340,9 +340,8 @@ def _copy(files: Files, source: str, target: str) -> None:
         raise ConfigurationError(
             f"Cannot copy to {target!r} because it already contains {occupied[0]!r}. Nothing was changed."
         )
-    names = [
-        name for name in files.names(source) if is_segment_name(name) or is_snapshot_name(name) or name == acceptor.NAME
-    ]
+    others = (acceptor.NAME, unsynced.MARKER, unsynced.FAILED)
+    names = [name for name in files.names(source) if is_segment_name(name) or is_snapshot_name(name) or name in others]
     try:
         for name in names:
             _copy_file(files, f"{source}/{name}", f"{target}/{name}")

@@ -10,6 +10,7 @@ import hashlib
 import threading
 from collections.abc import Callable, Iterable
 
+from coord._consensus.raft.batch import Batch
 from coord._consensus.raft.messages import Persist, SnapshotMeta
 from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.stream import StreamEnd
@@ -45,6 +46,9 @@ class VolatileStorage:
 
     def save_acceptor(self, number: int, pieces: Iterable[bytes]) -> None:
         """Do nothing, because there is no log to compact."""
+
+    def repair_tail(self, batches: list[Batch]) -> None:
+        raise AssertionError("a volatile log has no previous process")
 
     def sync(self) -> None:
         """Do nothing, because `write` completes immediately."""

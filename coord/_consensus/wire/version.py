@@ -37,6 +37,7 @@ features: dict[str, int] = {
     "referrals": 5,
     "long holds": 5,
     "exact epochs": 6,
+    "unsynced locks": 6,
 }
 
 

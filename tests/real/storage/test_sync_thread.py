@@ -158,7 +158,7 @@ def test_a_slower_disk_is_synced_inline_after_a_pause(tmp_path, monkeypatch, usu
     storage = open_auto(OsFiles(), tmp_path)
     storage._average_seconds, storage._written_at = usual * MAX_WAIT, disk_module.time.monotonic() - pause * MAX_WAIT
     storage._fastest_seconds = storage._average_seconds
-    assert storage._should_write_inline() is here
+    assert storage._should_write_inline([]) is here
     storage.close()
 
 
@@ -174,7 +174,7 @@ def test_waiting_for_a_cpu_does_not_count_as_a_slow_disk(tmp_path, monkeypatch, 
     for took in milliseconds:
         monkeypatch.setattr(storage, "_write_group", lambda _, end=fake.now + took / 1000: setattr(fake, "now", end))
         storage._write_timed([])
-    assert storage._should_write_inline() is inline
+    assert storage._should_write_inline([]) is inline
     storage.close()
 
 

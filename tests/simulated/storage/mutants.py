@@ -85,7 +85,7 @@ MUTANTS = (
         "durable is raised before the sync",
         DiskStorage,
         "_write_group",
-        (("    self._log.commit()\n", "    self._durable = group[-1].seq\n    self._log.commit()\n"),),
+        (("    if sync or", "    self._durable = group[-1].seq\n    if sync or"),),
     ),
     Mutant(
         "records say of themselves that they are on disk",
@@ -197,8 +197,8 @@ MUTANTS = (
         (
             ("        self._directory.set_has_log()\n", ""),
             (
-                "        self._remove_unfinished()\n",
-                "        self._directory.set_has_log()\n        self._remove_unfinished()\n",
+                "        self._remove_unfinished(names)\n",
+                "        self._directory.set_has_log()\n        self._remove_unfinished(names)\n",
             ),
         ),
     ),

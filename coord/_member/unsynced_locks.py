@@ -124,5 +124,5 @@ class Gaps:
     def __init__(self, batches: Iterable[Batch]) -> None:
         self._ranges = [range(one.first, one.last) for one in batches if one.kind == NOOP and one.count > 1]
 
-    def __contains__(self, index: int) -> bool:
+    def __contains__(self, index: object) -> bool:
         return any(index in skipped for skipped in self._ranges)

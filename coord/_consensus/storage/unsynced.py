@@ -81,8 +81,8 @@ class UnsyncedMarker:
             self._files.unlink(temporary)
         handle = self._files.create(temporary, 0)
         try:
-            # Only the name must be durable: unreadable contents also mean `Tail.LOST`.
             self._files.write(handle, 0, [self._encode(0)])
+            self._files.sync(handle)
             self._files.rename(temporary, self._path)
             self._files.sync_directory(self._directory.path)
         except OSError:

@@ -30,6 +30,7 @@ from coord._consensus.storage.unsynced import MARKER
 from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.version import NEWEST
 from coord._member.replica import Replica
+from coord._member.seeds import Seeds
 from coord._member.unsynced_locks import holder_wait
 from coord.testing.memory_disk import MemoryDisk
 from coord.testing.timeline import Timeline
@@ -170,17 +171,18 @@ class Member(Process):
     def __init__(self, host: Host, name: str, disk: PageCache, addresses: dict[str, str]) -> None:
         super().__init__(host, ADDRESSES[name])
         directory = open_directory(
-            host.path, group="g", name=name, fingerprint=fingerprint("g", ["a"]), mint=host.mint, files=disk
+            host.path, group="g", name=name, fingerprint=fingerprint("g", []), mint=host.mint, files=disk
         )
         self.storage = SteppedStorage(directory, mint=host.mint, fsync="thread", segment_bytes=8192, boot=host.boot)
         known = directory.identity
+        peers: dict[str, str] = {}
         self.engine = Replica(
             Identity(name, known.incarnation, known.fingerprint, known.group_number, max_version=host.version),
             addresses,
             OPTIONS,
             self.storage,
-            send=lambda to, frame: self.send(ADDRESSES[to], frame),
-            set_peers=lambda peers: None,
+            send=lambda to, frame: self.send(peers.get(to, ""), frame),
+            set_peers=peers.update,
             keep_group_number=directory.set_group_number,
             background=lambda task: self.later(LATENCY, lambda: task()()),
             rng=host.rng,
@@ -189,6 +191,7 @@ class Member(Process):
             alone=False,
             group="g",
             join=name != "a",
+            seeds=Seeds((ADDRESSES["a"],)).stored_in(directory) if addresses[name] else None,
             wall_clock=lambda: host.now,
         )
         self.engine.reply = lambda route, frame: self.send(route.decode(), frame)

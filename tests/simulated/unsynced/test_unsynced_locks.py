@@ -70,7 +70,12 @@ def check_successor(host: Host) -> None:
     host.check_keys()
 
 
-# -- Scenarios. `check_successor` follows each.
+def run(host: Host, scenario) -> None:
+    scenario(host)
+    check_successor(host)
+
+
+# -- Scenarios
 
 
 def power_fails_after_a_put(host):
@@ -179,7 +184,7 @@ def group_gains_a_member(host):
     power_fails_during_a_hold(host)
     host.addresses = {"a": ADDRESSES["a"]}
     host.run(1.0)
-    second = Member(host, "b", PageCache(), ADDRESSES)
+    second = Member(host, "b", PageCache(), {"b": ADDRESSES["b"]})
     host.run_until(lambda: len(host.member.engine.core.voters) == 2)
     pairs(busy_worker(host), 3)
     require(not host.has_marker, "a member with peers skips syncs")
@@ -237,17 +242,14 @@ MUTANTS = {
 
 @pytest.mark.parametrize("scenario", dict.fromkeys(scenario for _, scenario in MUTANTS.values()))
 def test_the_guarantees_hold(host, scenario):
-    scenario(host)
-    check_successor(host)
+    run(host, scenario)
 
 
 @pytest.mark.parametrize("rule", MUTANTS)
 def test_every_rule_is_needed(host, rule):
     edit, scenario = MUTANTS[rule]
-    with rewritten([edit]), pytest.raises(Violation) as caught:
-        scenario(host)
-        check_successor(host)
-    print(rule, "->", caught.value)
+    with rewritten([edit]), pytest.raises(Violation):
+        run(host, scenario)
 
 
 def test_a_killed_member_loses_no_hold_and_delays_no_grant(host):

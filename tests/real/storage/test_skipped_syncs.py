@@ -1,0 +1,115 @@
+"""Which real members skip the syncs of lock commands, and how they start after a failure."""
+
+from __future__ import annotations
+
+import errno
+import shutil
+import sys
+import threading
+
+import pytest
+
+import coord
+from coord._backends import gate_deadline
+from coord._backends.member import take_commands_at
+from coord._consensus.storage import disk
+from coord._consensus.storage.directory import is_locked
+from coord._consensus.storage.files import OsFiles
+from coord._consensus.storage.unsynced import MARKER
+from coord._platform import containers
+from coord._platform.clock import clock
+from coord.transports.address import parse_bind
+from support.waiting import MAX_WAIT, until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux skips syncs")
+
+
+@pytest.fixture(autouse=True)
+def mounts(tmp_path, monkeypatch):
+    """The mount table, which shows a local file system. The member never counts as idle."""
+    path = tmp_path / "mounts"
+    path.write_text("1 0 8:1 / / rw - ext4 /dev/sda rw\n")
+    monkeypatch.setattr(containers, "_MOUNTS", str(path))
+    monkeypatch.setattr(disk, "_IDLE_SECONDS", 600.0)
+    return path
+
+
+def make_node(data, bind=None, **options) -> coord.Node:
+    return coord.Node(data_dir=data, bind=bind, options=coord.Options(default_timeout=MAX_WAIT, **options))
+
+
+def take_locks(node: coord.Node) -> int:
+    for _ in range(disk.BUSY_WRITES):
+        with node.lock("x") as hold:
+            token = hold.token
+    return token
+
+
+@pytest.mark.parametrize("case", ["default", "option", "inline", "bind", "control", "nfs", "unknown"])
+def test_only_a_local_member_skips_syncs(tmp_path, tmp_path_factory, mounts, case):
+    data = tmp_path / "data"
+    address = f"ipc://{tmp_path_factory.mktemp('s')}/s"
+    with make_node(data):
+        pass  # the membership now has no address
+    node = make_node(
+        data,
+        bind=address if case == "bind" else None,
+        sync_locks=case == "option",
+        fsync="inline" if case == "inline" else "auto",
+    )
+    if case == "control":
+        take_commands_at(node, parse_bind(address, "control"))
+    elif case == "nfs":
+        mounts.write_text(mounts.read_text().replace("ext4", "nfs4"))
+    elif case == "unknown":
+        mounts.unlink()
+    with node:
+        take_locks(node)
+        assert (data / MARKER).exists() == (case == "default")
+    until(lambda: not (data / MARKER).exists())
+
+
+def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, monkeypatch):
+    data = tmp_path / "data"
+    with make_node(data, session_ttl=60, session_grace=120) as node:
+        token = take_locks(node)
+
+    def try_lock() -> int:
+        with make_node(data, session_ttl=60, session_grace=120) as node:
+            hold = node.lock("x").acquire(blocking=False)
+            return hold.token if hold else 0
+
+    for reboot in (1, 2):
+        (data / MARKER).write_text("another-boot 0")
+        assert not try_lock()
+        assert not try_lock()
+        monkeypatch.setattr(gate_deadline, "clock", lambda passed=121 * reboot: clock() + passed)
+        assert try_lock() > token
+
+
+def test_a_member_leaves_the_marker_of_a_directory_that_replaced_its_own(tmp_path):
+    data = tmp_path / "data"
+    with make_node(data) as node:
+        take_locks(node)
+        data.rename(tmp_path / "moved")
+        data.mkdir()
+        shutil.copy(tmp_path / "moved" / MARKER, data)
+    assert (data / MARKER).exists()
+
+
+def test_the_directory_stays_locked_after_a_loss_that_cannot_be_recorded(tmp_path, monkeypatch):
+    def fail(*arguments):
+        raise OSError(errno.EIO, "injected")
+
+    timers = []
+    monkeypatch.setattr(threading.Timer, "start", lambda timer: timers.append(timer))
+    data = tmp_path / "data"
+    with make_node(data) as node:
+        take_locks(node)
+        monkeypatch.setattr(OsFiles, "sync", fail)
+        monkeypatch.setattr(OsFiles, "rename", fail)
+    (timer,) = until(lambda: timers)
+    assert timer.interval == 20
+    assert is_locked(str(data))
+    timer.function()
+    assert not is_locked(str(data))

@@ -156,7 +156,7 @@ MUTANTS = (
         "a snapshot's name is not synced",
         SnapshotStore,
         "save",
-        ((f"    {_SYNC_DIRECTORY}\n        kept =", "    kept ="),),
+        ((_SYNC_DIRECTORY, "pass"),),
     ),
     Mutant(
         "older snapshots are deleted before their successor is on disk",
@@ -176,7 +176,7 @@ MUTANTS = (
         "only one snapshot is kept",
         SnapshotStore,
         "save",
-        (("list(kept)[:-KEPT]", "list(kept)[:-1]"),),
+        (("[-KEPT:]", "[-1:]"),),
     ),
     Mutant(
         "the identity is written in place",

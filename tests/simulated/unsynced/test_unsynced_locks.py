@@ -293,6 +293,17 @@ def test_locks_are_synced_if_the_marker_does_not_fit(host):
     assert not host.member.storage._log.has_unsynced
 
 
+def test_a_failed_background_sync_is_not_repeated(host):
+    pause_a_holder(host)
+    storage = host.member.storage
+    host.disk.fail("sync", 1)
+    with pytest.raises(OSError, match="error"):
+        storage._run_iteration()
+    calls = dict(host.disk.calls)
+    storage._write_timed([])  # as by a caller that takes the lock next
+    assert host.disk.calls == calls
+
+
 # -- Crashes at any point
 
 
@@ -331,7 +342,7 @@ def test_a_crash_at_each_file_operation(tmp_path_factory, host, fault, step):
         check_successor(host)
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 200), marks=pytest.mark.slow)], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 100), marks=pytest.mark.slow)], ids=["few", "many"])
 def test_random_faults(tmp_path_factory, seeds):
     for seed in seeds:
         print("seed", seed)

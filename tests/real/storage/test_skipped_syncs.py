@@ -46,7 +46,9 @@ def take_locks(node: coord.Node) -> int:
 
 
 @pytest.mark.parametrize("case", ["default", "option", "inline", "bind", "control", "nfs", "unknown"])
-def test_only_a_local_member_skips_syncs(tmp_path, tmp_path_factory, mounts, case):
+def test_only_a_local_member_skips_syncs(tmp_path, tmp_path_factory, mounts, monkeypatch, case):
+    # A member listens before its address is in the membership, so `bind` alone must be enough.
+    monkeypatch.setattr("coord._member.discovery.record_address", lambda *arguments: None)
     data = tmp_path / "data"
     address = f"ipc://{tmp_path_factory.mktemp('s')}/s"
     with make_node(data):

@@ -234,13 +234,8 @@ SNAPSHOT_FILES = [
     mutant(
         "the name of a snapshot is not synced",
         "pitfall 38, etcd #6368",
-        (
-            SnapshotStore,
-            "save",
-            "self._files.sync_directory(self._directory)\n        kept = dict",
-            "kept = dict",
-        ),
-        (SnapshotStore, "save", "if surplus:", "if False:"),
+        (SnapshotStore, "save", "self._files.sync_directory(self._directory)", "pass"),
+        (SnapshotStore, "_prune", "if surplus:", "if False:"),
         profile=pulled_snapshots_in_one_segment,
     ),
     mutant(

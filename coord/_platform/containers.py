@@ -29,7 +29,7 @@ _MARKERS = {"/.dockerenv": "Docker", "/run/.containerenv": "Podman"}
 _MOUNTS = "/proc/self/mountinfo"
 _EPHEMERAL_TYPES = ("overlay", "fuse.fuse-overlayfs", "tmpfs")
 #: File systems whose unsynced writes stay in this kernel's page cache, and that no other machine can mount meanwhile.
-_LOCAL_TYPES = ("ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs", "overlay", "tmpfs")
+_LOCAL_TYPES = ("ext3", "ext4", "xfs", "btrfs", "f2fs", "zfs", "overlay", "tmpfs")
 
 
 class _Mount(NamedTuple):

@@ -212,6 +212,12 @@ class MemoryDisk:
         for change in self._take_pending(file):
             change.apply(file)
 
+    def grow(self, handle: int, size: int) -> None:
+        file = self._opened(handle)
+        self._begin("write")
+        file.size = size
+        self._pending.append(_Resize(file, size))
+
     def sync_path(self, path: str) -> None:
         handle = self._new_handle(self._file(path))
         try:

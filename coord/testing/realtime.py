@@ -94,6 +94,10 @@ class Disk:
         with self._lock:
             self._disk.sync(handle)
 
+    def grow(self, handle: int, size: int) -> None:
+        with self._lock:
+            self._disk.grow(handle, size)
+
     def sync_path(self, path: str) -> None:
         with self._lock:
             self._disk.sync_path(path)

@@ -73,6 +73,10 @@ class Files(Protocol):
         Use this only to append: nothing may have been written beyond `offset` yet."""
         ...
 
+    def grow(self, handle: int, size: int) -> None:
+        """Extend the file to `size` without writing data."""
+        ...
+
     def sync(self, handle: int) -> None:
         """Make the file's contents and size durable. Use `sync_directory` to make its name durable."""
         ...
@@ -212,6 +216,9 @@ class OsFiles:
             return
         self.write(handle, offset, buffers)
         self.sync(handle)
+
+    def grow(self, handle: int, size: int) -> None:
+        os.ftruncate(handle, size)
 
     def sync(self, handle: int) -> None:
         files.sync(handle)

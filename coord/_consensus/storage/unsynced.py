@@ -1,7 +1,9 @@
 """The marker file that exists while a log may end with acknowledged entries that are not synced.
 
 The marker is durable before the first such entry is acknowledged, so a directory without a marker has lost nothing.
-It contains the boot ID and the last acknowledged log index, from which the next member learns whether entries are lost.
+It contains the boot ID and a log index, and grows by one byte for each later entry. The size is used because a failing
+disk makes the kernel drop written pages, whereas a file's size cannot fall while its file system stays mounted.
+
 See "Lock commands without a sync" in docs/internals/design.md, whose rules the comments cite.
 """
 
@@ -17,7 +19,11 @@ UNSYNCED_MAX = 1024
 MARKER = "unsynced"
 #: The marker's name after a disk error.
 FAILED = "unsynced-failed"
-_MARKER_BYTES = 128
+_CONTENT_BYTES_MAX = 128
+#: The size that stands for no entries. It is beyond the block with the contents, so that growing writes no data.
+_BASE_BYTES = 64 << 10
+#: The number of entries after which the marker is replaced, to keep it small.
+_ENTRIES_MAX = 64 << 10
 
 
 class Tail(Enum):
@@ -40,6 +46,7 @@ class UnsyncedMarker:
         self._path = f"{directory.path}/{MARKER}"
         self._boot = boot
         self._handle: int | None = None
+        self._base_index = 0
 
     # -- The previous process's marker
 
@@ -49,10 +56,11 @@ class UnsyncedMarker:
             return Tail.LOST
         if MARKER not in names:
             return Tail.SYNCED
-        boot, _, acknowledged = self._files.read(self._path, 0, _MARKER_BYTES).strip().partition(b" ")
-        if boot != self._boot or not acknowledged.isdigit() or int(acknowledged) > last_index:
+        boot, _, base_index = self._files.read(self._path, 0, _CONTENT_BYTES_MAX).rstrip(b"\0").partition(b" ")
+        if boot != self._boot or not base_index.isdigit():
             return Tail.LOST
-        return Tail.CACHED
+        acknowledged = int(base_index) + self._files.size(self._path) - _BASE_BYTES
+        return Tail.LOST if acknowledged > last_index else Tail.CACHED
 
     def clear(self) -> None:
         """Remove the marker under both names. The log must be synced, and must account for any lost entries."""
@@ -72,16 +80,19 @@ class UnsyncedMarker:
     def is_set(self) -> bool:
         return self._handle is not None
 
-    def set(self) -> None:
-        """Create the marker durably, unless the path now leads to another member's directory."""
-        if self._directory.lost():
+    def set(self, index: int) -> None:
+        """Create the marker durably, or replace it if it has grown large. The synced log must end at `index`."""
+        if self.is_set and index < self._base_index + _ENTRIES_MAX:
             return
+        self.release()
+        if self._directory.lost():
+            return  # the path may lead to another member's directory
         temporary = f"{self._path}.tmp"
         if f"{MARKER}.tmp" in self._files.names(self._directory.path):
             self._files.unlink(temporary)
         handle = self._files.create(temporary, 0)
         try:
-            self._files.write(handle, 0, [self._encode(0)])
+            self._files.write(handle, 0, [b"%s %d" % (self._boot, index)])
             self._files.sync(handle)
             self._files.rename(temporary, self._path)
             self._files.sync_directory(self._directory.path)
@@ -89,11 +100,12 @@ class UnsyncedMarker:
             self._files.close(handle)
             raise
         self._handle = handle
+        self._base_index = index
 
     def advance(self, index: int) -> None:
         """Record, without a sync, that the entries up to `index` are about to be acknowledged."""
         assert self._handle is not None
-        self._files.write(self._handle, 0, [self._encode(index)])
+        self._files.grow(self._handle, _BASE_BYTES + index - self._base_index)
 
     def unset(self) -> None:
         """Undo `set`, if it was called. The log must be synced."""
@@ -108,6 +120,3 @@ class UnsyncedMarker:
         self._handle = None
         if handle is not None:
             self._files.close(handle)
-
-    def _encode(self, index: int) -> bytes:
-        return (b"%s %d" % (self._boot, index)).ljust(_MARKER_BYTES)

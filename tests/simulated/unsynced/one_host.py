@@ -74,6 +74,12 @@ class PageCache(MemoryDisk):
                         self._unreported.append(file)
                     file.data[:] = file.durable_data
 
+    def drop_sizes(self) -> None:
+        """Lose the unsynced file sizes too, as a file system does that fails and is mounted again."""
+        for names in self._names.values():
+            for file in names.values():
+                file.size = file.durable_size
+
     def write_back(self) -> None:
         """Store all dirty pages, as the kernel does from time to time."""
         for names in self._names.values():

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from coord._backends.backup.rollback import RollbackDetector
-from coord._consensus.storage import disk
+from coord._consensus.storage import disk, unsynced
 from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.unsynced import UnsyncedMarker
 from coord._consensus.storage.wal import WriteAheadLog
@@ -18,6 +18,7 @@ from simulation.rewrite import Edit, rewritten
 from unsynced.one_host import ADDRESSES, TTL, Host, Member, PageCache, Violation, Worker, require
 
 LIMIT = 16
+slow = partial(pytest.param, marks=pytest.mark.slow)
 
 
 @pytest.fixture(autouse=True)
@@ -25,6 +26,7 @@ def low_limits(monkeypatch):
     monkeypatch.setattr(disk, "UNSYNCED_MAX", LIMIT)
     monkeypatch.setattr(unsynced_locks, "UNSYNCED_MAX", LIMIT)
     monkeypatch.setattr(disk, "BUSY_WRITES", 4)
+    monkeypatch.setattr(unsynced, "_ENTRIES_MAX", 60)
 
 
 @pytest.fixture
@@ -137,6 +139,7 @@ def sync_fails(host):
     host.disk.fail("sync", 1)
     host.run_until(lambda: host.member is None)
     host.disk.drop_pages(is_reported=False)
+    host.disk.drop_sizes()
 
 
 def sync_fails_and_cannot_be_recorded(host):
@@ -145,11 +148,12 @@ def sync_fails_and_cannot_be_recorded(host):
     host.disk.fail("rename", 1)
     host.run_until(lambda: host.member is None)
     host.disk.drop_pages(is_reported=False)
+    host.disk.drop_sizes()
 
 
 def sync_fails_and_the_member_is_killed(host):
     pause_a_holder(host)
-    host.disk.drop_pages("wal-")
+    host.disk.drop_pages()
     host.run_until(lambda: host.member.storage.failure)
     host.kill()
 
@@ -157,6 +161,7 @@ def sync_fails_and_the_member_is_killed(host):
 def writeback_fails_and_the_member_is_killed(host):
     pause_a_holder(host)
     host.disk.drop_pages()
+    host.disk.drop_sizes()
     host.kill()
 
 
@@ -229,7 +234,7 @@ MUTANTS = {
         Edit(DiskStorage, "_inspect_tail", "self._record_loss()", "pass"),
         writeback_fails_and_two_members_are_killed,
     ),
-    "7: last index": (_INSPECT("int(acknowledged) > last_index", "False"), sync_fails_and_the_member_is_killed),
+    "7: last index": (_INSPECT("acknowledged > last_index", "False"), sync_fails_and_the_member_is_killed),
     "8: stay locked": (
         Edit(DiskStorage, "_unlock", "if self._has_unrecorded_loss", "if False"),
         sync_fails_and_cannot_be_recorded,
@@ -293,6 +298,11 @@ def test_locks_are_synced_if_the_marker_does_not_fit(host):
     assert not host.member.storage._log.has_unsynced
 
 
+def test_the_marker_stays_small(host):
+    pairs(busy_worker(host), 60)
+    assert host.disk.size(f"{host.path}/{unsynced.MARKER}") <= unsynced._BASE_BYTES + unsynced._ENTRIES_MAX + LIMIT
+
+
 def test_a_failed_background_sync_is_not_repeated(host):
     pause_a_holder(host)
     storage = host.member.storage
@@ -329,11 +339,11 @@ def whole_life(host: Host) -> None:
     host.run(1.6)
 
 
-@pytest.mark.parametrize("step", [53, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("first", "step"), [(0, 53), *(slow(first, 8) for first in range(8))])
 @pytest.mark.parametrize("fault", ["power", "kill"])
-def test_a_crash_at_each_file_operation(tmp_path_factory, host, fault, step):
+def test_a_crash_at_each_file_operation(tmp_path_factory, host, fault, first, step):
     whole_life(host)
-    for operation in range(0, sum(host.disk.calls.values()), step):
+    for operation in range(first, sum(host.disk.calls.values()), step):
         print("operation", operation)
         host = Host(str(tmp_path_factory.mktemp("host")))
         host.crash_at(operation, host.kill if fault == "kill" else partial(host.lose_power, keeps_some=True))
@@ -342,7 +352,7 @@ def test_a_crash_at_each_file_operation(tmp_path_factory, host, fault, step):
         check_successor(host)
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 100), marks=pytest.mark.slow)], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(3), *(slow(range(first, first + 12)) for first in range(3, 99, 12))])
 def test_random_faults(tmp_path_factory, seeds):
     for seed in seeds:
         print("seed", seed)
@@ -361,7 +371,7 @@ def inject_fault(host: Host) -> None:
     if fault == "upgrade":
         host.version = 6
     if fault.startswith("writeback"):
-        host.disk.drop_pages(rng.choice(["", "wal-"]))
+        host.disk.drop_pages(rng.choice(["", "wal-"]), is_reported=fault == "writeback" or rng.random() < 0.5)
     if fault != "writeback":
         rng.choice(crashes)()
     if fault == "two crashes":

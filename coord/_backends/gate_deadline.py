@@ -11,7 +11,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.directory import DataDirectory, boot_id
-from coord._member.replica import Replica, member_of
+from coord._consensus.wire.version import active
+from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
 
@@ -26,7 +27,7 @@ def open_gate_if_due(loop: Loop, directory: DataDirectory, deadline: float) -> N
     """
     replica = member_of(loop)
     locks = replica.machine.locks
-    if not locks.gate.opens_at or not (boot := boot_id()):
+    if not locks.gate.opens_at or not active("unsynced locks", replica.machine.protocol) or not (boot := boot_id()):
         return
     # Every recovery raises the tokens, so the record of an earlier wait cannot match.
     wait_id = b"%s %d" % (boot, locks.token_base)
@@ -36,7 +37,7 @@ def open_gate_if_due(loop: Loop, directory: DataDirectory, deadline: float) -> N
         with ignoring(OSError):  # the wait then only takes longer
             directory.write(_FILE, b"%s %f" % (wait_id, clock() + seconds))
     elif clock() >= ends_at:
-        loop.post(lambda: _open(replica))
+        loop.post(lambda: replica.core.propose(replica.now, [encode_entry(commands.open_gate())]))
         loop.when(lambda: locks.granting or None, deadline)
 
 
@@ -46,10 +47,3 @@ def _read(directory: DataDirectory, wait_id: bytes) -> float | None:
         if found == wait_id:
             return float(ends_at)
     return None
-
-
-def _open(replica: Replica) -> None:
-    # Unlike `begin_epoch`, this command replaces a longer wait.
-    machine = replica.machine
-    command = commands.close_gate(machine.epoch + 1, 1, machine.locks.gate.recovered_at, recovered=True)
-    replica.core.propose(replica.now, [encode_entry(command)])

@@ -108,8 +108,8 @@ def repair_tail(
         payloads += [commands.expire_session(session, end.term) for session in sorted(machine.sessions)]
         added.append(make_batch(COMMANDS, end.term, gap.last + 1, end.time, map(encode_entry, payloads), len(payloads)))
         _log.warning(
-            "%s: the last lock commands may have been lost in a reboot or a disk error. Config and job records are "
-            "intact, and all sessions have ended. Locks are granted again in %.0f s. To avoid this wait, stop the "
+            "%s: the last lock commands may have been lost in a reboot, a disk error or a copy of the directory. "
+            "All sessions have ended. Locks are granted again in %.0f s. To avoid this wait, stop the "
             "processes before a reboot, or set the option sync_locks.",
             name,
             wait / NANOSECONDS,

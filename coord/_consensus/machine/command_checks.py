@@ -47,6 +47,7 @@ from coord._consensus.machine.commands import (
     LOCK_NAME_BYTES_MAX,
     MOVE,
     OPEN,
+    OPEN_GATE,
     OPEN_SESSION,
     OPERATIONS_MAX,
     OWNER_BYTES_MAX,
@@ -249,6 +250,10 @@ def _check_begin_epoch(command: Command) -> None:
     _, token, wait, unix_time, recovered = command
     _need(is_number(token, 1, EPOCH_MAX << EPOCH_SHIFT), "token")
     _need(is_number(wait, 0) and is_number(unix_time, 0) and type(recovered) is bool, "gate parameters")
+
+
+def _check_open_gate(command: Command) -> None:
+    _need(len(command) == 1, "gate")
 
 
 def _check_limit_ttl(command: Command) -> None:
@@ -475,6 +480,7 @@ _CHECKS: dict[int, Callable[[Command], None]] = {
     SET_ID_PREFIX: _check_id_prefix,
     CLOSE_GATE: _check_close_gate,
     BEGIN_EPOCH: _check_begin_epoch,
+    OPEN_GATE: _check_open_gate,
     LIMIT_TTL: _check_limit_ttl,
     CLOSE_SESSION: _check_close,
     PUT: _check_put,

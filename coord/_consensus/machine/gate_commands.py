@@ -11,13 +11,15 @@ from coord._consensus.machine.lock_commands import empty_queues
 from coord._consensus.machine.lock_table import EPOCH_SHIFT, LockTable
 from coord._consensus.machine.sessions import SessionRecord
 
-OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.BEGIN_EPOCH, commands.LIMIT_TTL)
+OPERATIONS = (commands.SET_EPOCH, commands.CLOSE_GATE, commands.BEGIN_EPOCH, commands.LIMIT_TTL, commands.OPEN_GATE)
 
 
 def apply(table: LockTable, sessions: Mapping[int, SessionRecord], index: int, now: int, command: Command) -> None:
     """Apply a command whose operation is in `OPERATIONS`. `index` is its log index, and `now` is the cluster time."""
     if command[0] == commands.LIMIT_TTL:
         table.gate = table.gate._replace(ttl_max=command[1])
+    elif command[0] == commands.OPEN_GATE:
+        table.gate = table.gate._replace(opens_at=min(table.gate.opens_at, max(now, 1)))
     elif command[0] == commands.BEGIN_EPOCH:
         _, token, wait, _, _ = command
         base = max(token - index, table.token_base + 1, 1 << EPOCH_SHIFT)

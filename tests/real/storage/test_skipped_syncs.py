@@ -86,7 +86,8 @@ def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, mon
         assert not try_lock()
         assert not try_lock()
         monkeypatch.setattr(gate_deadline, "clock", lambda passed=121 * reboot: clock() + passed)
-        assert try_lock() > token
+        # Tokens that jumped ahead of the clock would fall at the next restore.
+        assert token < try_lock() < token + 10_000
 
 
 def test_a_member_leaves_the_marker_of_a_directory_that_replaced_its_own(tmp_path):

@@ -202,9 +202,6 @@ class Options:
     #: dedicated thread. "auto" syncs inline while syncs average under 5 ms and either the fastest take under 1 ms or
     #: the write follows an idle period. Otherwise it uses the dedicated thread.
     fsync: Literal["auto", "thread", "inline"] = "auto"
-    #: Whether every lock command waits for the disk, even on a single member without a network address. Default: False.
-    #: Set it if holders can outlive the member's machine, as when its Unix socket is forwarded to another machine.
-    sync_locks: bool = False
 
     # Metrics.
 
@@ -212,6 +209,12 @@ class Options:
     #: `*` matches any text. A name is shown as the first pattern that matches it. Use the same patterns in all
     #: processes.
     metric_patterns: tuple[str, ...] = ()
+
+    # New options go last, because a pickle stores the values by position.
+
+    #: Whether every lock command waits for the disk, even on a single member without a network address. Default: False.
+    #: Set it if holders can outlive the member's machine, as when its Unix socket is forwarded to another machine.
+    sync_locks: bool = False
 
     def __post_init__(self) -> None:
         for field in fields(self):

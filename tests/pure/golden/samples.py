@@ -226,6 +226,7 @@ COMMANDS_OF[6] = [
         make.begin_epoch(1, SECOND, 1_800_000_000, True),
         (11, 1, SECOND, 1_800_000_000, True),
     ),
+    ("open gate", make.open_gate(), (12,)),
 ]
 
 

@@ -177,6 +177,7 @@ def test_protocol_2_has_no_gate(command):
         (commands.CLOSE_GATE, 1, 0, 1, False),
         (commands.CLOSE_GATE, 1, 1, -1, False),
         (commands.CLOSE_GATE, 1, 1, 1, 1),
+        (commands.OPEN_GATE, 1),
         (commands.BEGIN_EPOCH, 1, 1, 1),
         (commands.BEGIN_EPOCH, (commands.EPOCH_MAX << 39) + 1, 1, 1, False),
         (commands.BEGIN_EPOCH, 1, -1, 1, False),

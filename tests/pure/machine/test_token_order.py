@@ -122,3 +122,8 @@ def test_a_move_reports_the_epoch_of_the_highest_token():
     machine = after(commands.begin_epoch((8 << EPOCH_SHIFT) - 1))
     assert machine.epoch == 7
     assert move.MoveProgress(*move.reply(machine, move.NO_MOVE, 2, 0)[3:]).epoch == 8
+
+
+def test_open_gate_leaves_an_open_gate_open() -> None:
+    machine = after(commands.begin_epoch(8 << EPOCH_SHIFT))
+    assert after(commands.open_gate(), machine).locks.granting

@@ -12,7 +12,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.storage.directory import DataDirectory, boot_id
 from coord._consensus.wire.version import active
-from coord._member.replica import member_of
+from coord._member.replica import Replica, member_of
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring
 
@@ -37,7 +37,7 @@ def open_gate_if_due(loop: Loop, directory: DataDirectory, deadline: float) -> N
         with ignoring(OSError):  # the wait then only takes longer
             directory.write(_FILE, b"%s %f" % (wait_id, clock() + seconds))
     elif clock() >= ends_at:
-        loop.post(lambda: replica.core.propose(replica.now, [encode_entry(commands.open_gate())]))
+        loop.post(lambda: _open(replica))
         loop.when(lambda: locks.granting or None, deadline)
 
 
@@ -47,3 +47,7 @@ def _read(directory: DataDirectory, wait_id: bytes) -> float | None:
         if found == wait_id:
             return float(ends_at)
     return None
+
+
+def _open(replica: Replica) -> None:
+    replica.core.propose(replica.now, [encode_entry(commands.open_gate())])

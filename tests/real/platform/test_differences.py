@@ -76,6 +76,7 @@ def test_doctor_accepts_the_descriptor_limit_of_macos_for_a_local_member(
 
 
 @windows
+@pytest.mark.slow  # the quick tests run without Django and Flask
 def test_every_module_imports(tmp_path: Path) -> None:
     program = """
 import pkgutil, coord.cli, coord.contrib, coord.metrics, coord.testing

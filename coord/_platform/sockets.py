@@ -21,8 +21,10 @@ if sys.platform == "win32":
     _BIND_OPTION = socket.SO_EXCLUSIVEADDRUSE
 
     def duplicate(fd: int) -> int:
-        """Duplicate a socket. Close the result with `socket.close`."""
+        """Duplicate a socket. Close the result with `close_duplicate`."""
         return socket.fromfd(fd, socket.AF_INET, socket.SOCK_STREAM).detach()  # the family is only a label
+
+    close_duplicate = socket.close
 
     @contextmanager
     def borrowed(fd: int, spare: int, filler: int) -> Iterator[socket.socket]:
@@ -42,6 +44,9 @@ else:
     # Otherwise, connections in TIME_WAIT would keep the port busy.
     _BIND_OPTION = socket.SO_REUSEADDR
     duplicate = os.dup
+
+    def close_duplicate(fd: int) -> None:
+        os.close(fd)  # gevent replaces this function, but not `socket.close`, to stop polling the descriptor first
 
     @contextmanager
     def borrowed(fd: int, spare: int, filler: int) -> Iterator[socket.socket]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -18,7 +17,7 @@ from coord._backends.postgres.link import Fetch, Fetched, Page, Read
 from coord._backends.postgres.login import Login, describe, log_in
 from coord._platform.logs import Log
 from coord._platform.polling import READABLE, WRITABLE
-from coord._platform.sockets import duplicate
+from coord._platform.sockets import close_duplicate, duplicate
 from coord.errors import CoordError, Unavailable
 from coord.transports.poller import Poller
 
@@ -118,7 +117,7 @@ class Connection:
         self._is_writing = False
         if self._fd >= 0:
             self._poller.forget(self._fd)
-            socket.close(self._fd)
+            close_duplicate(self._fd)
             self._fd = -1
         if dialed is not None:
             dialed.connection.close()

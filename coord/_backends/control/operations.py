@@ -47,7 +47,7 @@ _POLL_SECONDS = 1.0
 _BYTES_PER_ITEM = 1 << 20
 _LOCKS_PER_ITEM = 20
 #: Options that the first release lacks. `coord doctor` of older releases fails on an unknown name in `options`.
-_LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metric_patterns")
+_LATER_OPTIONS = ("transaction_grace", "max_registers", "snapshot_bytes", "metric_patterns", "sync_locks")
 
 OPERATIONS: dict[str, ControlOperation] = {}
 

@@ -36,7 +36,7 @@ def mounted(member: MemberProcess, options: str) -> MemberProcess:
     ("options", "error", "text"),
     [
         ("ro", coord.ConfigurationError, "Read-only file system"),
-        ("size=1m", coord.StorageError, "No space left on device"),
+        ("size=64k", coord.StorageError, "No space left on device"),
         ("size=4k,nr_inodes=2", coord.ConfigurationError, "No space left on device"),
     ],
     ids=["read-only", "too small for a log", "too small for anything"],

@@ -384,7 +384,8 @@ def test_a_task_is_cancelled_when_its_ttl_runs_out(here, name):
     async def work(make_block):
         awaited = coord.aio.Coordinator(here)
         async with make_block(awaited) as hold:
-            await awaited.call(hold.renew, 0.1)
+            with suppress(coord.OutcomeUnknown):  # the response may take longer than this ttl
+                await awaited.call(hold.renew, 0.1)
             await asyncio.Event().wait()
 
     for error, make_block in (

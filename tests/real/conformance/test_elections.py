@@ -245,7 +245,7 @@ def test_releasing_a_leadership_resigns_once(here, name):
 
 def test_a_leadership_ends_with_its_ttl(here, name):
     with pytest.raises(coord.LeadershipLost, match="ttl"), here.election(name, ttl=1000).lead() as leadership:  # noqa: PT012
-        with suppress(coord.LeadershipLost):  # the response may take longer than this ttl
+        with suppress(coord.LeadershipLost, coord.OutcomeUnknown):  # the response may take longer than this ttl
             leadership.renew(0.1)
         assert leadership.lost.wait(MAX_WAIT)
 

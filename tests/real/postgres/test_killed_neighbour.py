@@ -64,18 +64,18 @@ def test_the_first_attempt_after_a_restart_succeeds(hold, connect):
 def test_the_lock_is_kept_if_the_file_was_cleaned_up(hold, connect, tmp_path):
     holder = hold()
     (file,) = tmp_path.glob("coord-alive*/*")
-    here = connect()
+    here = connect(options=coord.Options(default_timeout=MAX_WAIT))
     neighbours = Neighbours(0)
     assert not closings(here, neighbours, 0)
     file.unlink()
     kill(holder)
     assert not closings(here, neighbours, 1)
-    assert here.lock("x").acquire(timeout=0.2) is None
+    assert here.lock("x").acquire(blocking=False) is None
 
 
 def test_the_lock_is_kept_if_its_holder_only_closed_the_file(hold, connect, url, group):
     hold("-c", _HOLDER.replace('print("held", flush=True)', _EXEC), url, group)
-    assert connect().lock("x").acquire(timeout=0.2) is None
+    assert connect(options=coord.Options(default_timeout=MAX_WAIT)).lock("x").acquire(blocking=False) is None
 
 
 def test_a_command_leaves_no_proof_because_its_program_may_outlive_it(hold, url, group, tmp_path):

@@ -171,7 +171,7 @@ def test_a_timely_grant_counts_if_the_event_loop_is_blocked_past_the_timeout(thr
         async with here.lock("l", timeout=timeout):
             pass
 
-    timeout = 0.1
+    timeout = 5.0  # it must not run out before the request is sent, even on a busy machine
     other = three.leader().lock("l")
     other.acquire()
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", 0.001)

@@ -213,7 +213,7 @@ class Options:
     # New options go last, because a pickle stores the values by position.
 
     #: Whether every lock command waits for the disk, even on a single member without a network address. Default: False.
-    #: Set it if holders can outlive the member's machine, as when its Unix socket is forwarded to another machine.
+    #: With it, a power failure delays only the locks that were held, instead of all locks.
     sync_locks: bool = False
 
     def __post_init__(self) -> None:

@@ -50,6 +50,8 @@ class ReplicaState(EngineBase):
     outbox: Outbox
     #: See `coord._member.unsynced_locks.Gaps`.
     gaps: Container[int] = ()
+    #: Whether lock commands are always synced. The driver clears this only if a power failure would end every holder.
+    syncs_locks = True
 
     def __init__(
         self,

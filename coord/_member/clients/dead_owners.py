@@ -163,6 +163,10 @@ class DeadOwners:
 
     # -- clients
 
+    def lacks_liveness_lock(self, owner: str) -> bool:
+        """Return whether the member has a data directory in which this owner has no liveness lock."""
+        return self._directory is not None and not exists(self._directory, owner.rpartition("~")[2])
+
     def alive(self, client: AttachedClient, message: Alive) -> None:
         """Start monitoring the client's process, if it runs on this machine. This happens once per connection."""
         process = ProcessIdentity(message.host, message.pid, message.started)

@@ -11,6 +11,7 @@ import pytest
 
 import coord
 from coord._backends import gate_deadline
+from coord._backends.host import attach_address
 from coord._backends.member import take_commands_at
 from coord._consensus.storage import disk
 from coord._consensus.storage.directory import is_locked
@@ -69,6 +70,21 @@ def test_only_a_local_member_skips_syncs(tmp_path, tmp_path_factory, mounts, mon
         take_locks(node)
         assert (data / MARKER).exists() == (case == "default")
     until(lambda: not (data / MARKER).exists())
+
+
+@pytest.mark.parametrize("kind", ["worker", "client"])
+def test_syncs_are_skipped_only_for_workers_of_the_directory(tmp_path, kind):
+    """A client may have come through a forwarded socket, and would then survive the loss of its grant."""
+    data = tmp_path / "data"
+    settings = {"options": coord.Options(default_timeout=MAX_WAIT), "timeout": MAX_WAIT}
+    with coord.open(data_dir=data, mode="thread", registry=None, **settings):
+        if kind == "worker":
+            other = coord.open(data_dir=data, mode="thread", registry=None, process="other", **settings)
+        else:
+            other = coord.connect(attach_address(str(data)), **settings)
+        with other:
+            take_locks(other)
+            assert (data / MARKER).exists() == (kind == "worker")
 
 
 def test_the_wait_after_a_reboot_also_passes_between_short_scripts(tmp_path, monkeypatch):

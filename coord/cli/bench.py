@@ -15,10 +15,11 @@ from dataclasses import asdict, dataclass
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._platform.clock import clock
 from coord.cli import load
-from coord.cli.control import add_node_arguments, add_timeout, client_of, client_settings, seconds, uses_postgres
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
+from coord.cli.in_process import start_client
 from coord.cli.load import Histogram, Result
 from coord.cli.output import DIM, GREEN, RED, Canvas, bar, print_json, style, table
-from coord.cli.remote import start_client
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 from coord.client import Client, connect
 
@@ -87,16 +88,16 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def _connect(args: argparse.Namespace) -> Client:
-    if uses_postgres(args):
-        return start_client(client_settings(args), args.timeout)
-    with client_of(args) as node:
+    if selected(args).store:
+        return start_client(selected(args).settings(), args.timeout)
+    with selected(args).connect() as node:
         status = node.call("status")
     addresses = [member["address"] for member in status["members"] if member["address"]]
     if not addresses:
         raise CommandError(
             f"Member {status['name']!r} has no listen address, so clients cannot reach it. Start it with --bind.", USAGE
         )
-    return connect(addresses, group=status["group"], keys=client_settings(args).load_keys(), timeout=args.timeout)
+    return connect(addresses, group=status["group"], keys=selected(args).settings().load_keys(), timeout=args.timeout)
 
 
 def measure(args: argparse.Namespace) -> int:

@@ -9,10 +9,10 @@ from typing import Any
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
 from coord._platform.strings import decode
-from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.json_values import from_json
 from coord.cli.output import complain, print_json, print_value, printable, show_value
-from coord.cli.reading import reader_of
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 
@@ -71,7 +71,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def get(args: argparse.Namespace) -> int:
-    with client_of(args) if args.linearizable else reader_of(args) as client:
+    with selected(args).connect() if args.linearizable else selected(args).read() as client:
         return print_entry(args, client.call("get", args.timeout, key=args.key, linearizable=args.linearizable))
 
 
@@ -90,7 +90,7 @@ def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
 
 def put(args: argparse.Namespace) -> int:
     value = value_of(args)
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         revision = client.call("put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl)
     if args.output == "json":
         print_json({"key": args.key, "revision": revision})
@@ -135,7 +135,7 @@ def _looks_like_json(text: str) -> bool:
 
 
 def delete(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         existed = client.call("delete", args.timeout, key=args.key, revision=args.if_revision)
     if args.output == "json":
         print_json({"key": args.key, "deleted": existed})
@@ -145,7 +145,7 @@ def delete(args: argparse.Namespace) -> int:
 
 
 def ls(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         if args.values:
             return _show_items(dict(client.stream("items", reply_timeout=60.0, prefix=args.prefix)), args.output)
         keys = [key for page in client.stream("ls", reply_timeout=60.0, prefix=args.prefix) for key in page]
@@ -169,7 +169,7 @@ def _show_items(items: dict[str, Any], output: str) -> int:
 def watch(args: argparse.Namespace) -> int:
     arguments = {"prefix": args.prefix, "from_revision": args.from_revision, "initial": not args.changes_only}
     try:
-        with client_of(args) as client:
+        with selected(args).connect() as client:
             for event in client.stream("watch", reply_timeout=args.timeout, **arguments):
                 if args.exact and event["key"] != args.prefix:
                     continue

@@ -1,13 +1,10 @@
-"""Selects a group in PostgreSQL, for the commands that read its tables instead of asking a member or a client."""
+"""Opens a group's tables in PostgreSQL, for commands that must not create the group or a session, as a client would."""
 
 from __future__ import annotations
 
-import argparse
 from typing import TYPE_CHECKING
 
-from coord._backends.control.errors import USAGE, CommandError
-from coord._backends.stores import is_postgres_url
-from coord.cli.control import client_settings, endpoints_of
+from coord._backends.control.errors import CommandError
 from coord.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -17,41 +14,6 @@ if TYPE_CHECKING:
 
 class NoSchema(CommandError):
     """The login works, but coord has never used the database."""
-
-
-def add_database_arguments(parser: argparse.ArgumentParser, *, group: bool = True) -> None:
-    parser.add_argument(
-        "--endpoints", dest="database", metavar="URL", help="the URL of a PostgreSQL database (COORD_ENDPOINTS)"
-    )
-    if group:
-        parser.add_argument("--group", metavar="NAME", help="the group in that database; default: coord (COORD_GROUP)")
-        parser.set_defaults(group_needs_database=True)
-
-
-def client_flags(args: argparse.Namespace) -> argparse.Namespace:
-    """Convert the flags of `add_database_arguments` to those that `client_settings` reads."""
-    return argparse.Namespace(
-        endpoints=args.database,
-        data_dir=args.data_dir,
-        control=getattr(args, "control", None),
-        remote_group=args.group,
-        remote_key=None,
-        remote_allowed=None,
-    )
-
-
-def database_of(args: argparse.Namespace) -> Settings | None:
-    """Return the settings of the selected group in PostgreSQL, or None if the command is to use a member."""
-    flags = client_flags(args)
-    if is_postgres_url(endpoints_of(flags)):
-        return client_settings(flags)
-    if args.database is not None:
-        raise CommandError(
-            "For this command, --endpoints must be a postgresql:// URL. To select a member, pass --data-dir DIR.", USAGE
-        )
-    if args.group is not None and "group_needs_database" in args:
-        raise CommandError("--group selects a group in PostgreSQL. Pass --endpoints URL, or remove --group.", USAGE)
-    return None
 
 
 def open_database(settings: Settings, *, may_install: bool = False) -> Database:

@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from coord._backends.control.errors import CommandError
+from coord._backends.control.errors import CommandError, exit_code
 from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.dashboard.problems import grant_delay_text
 from coord.cli.database import no_group, open_database
-from coord.cli.elections import election_lines
 from coord.cli.output import RED, YELLOW, printable, style, table
-from coord.cli.problems import problem_lines
-from coord.cli.store_status import Summary
+from coord.cli.status_output import election_lines, problem_lines
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
 
+Summary = dict[str, Any]
 
-def summaries(settings: Settings) -> Generator[Summary | Exception, None, None]:
+
+def summaries(settings: Settings) -> Generator[Summary | CommandError, None, None]:
     """Yield the current summary, or the reason why there is none. Reconnects after an error."""
     while True:
         try:
@@ -34,7 +34,7 @@ def summaries(settings: Settings) -> Generator[Summary | Exception, None, None]:
                     state, is_intact = database.load(state)
                 raise CommandError(no_group(database))
         except (CoordError, CommandError) as error:
-            yield error
+            yield CommandError(str(error), exit_code(error))
 
 
 def _with_problems(summary: Summary, state: LogState) -> Summary:
@@ -83,7 +83,8 @@ def notices(summary: Summary) -> list[str]:
     return []
 
 
-def lines(summary: Summary) -> list[str]:
+def lines(summaries: Sequence[Summary]) -> list[str]:
+    (summary,) = summaries
     rows = [
         [row["owner"], row["session"], f"{row['ttl']:g}s", f"{row['silent_s']:.1f}s", _state_of(row)]
         for row in summary["sessions"]

@@ -22,12 +22,12 @@ from coord._backends.settings import Settings
 from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
-from coord.cli.control import seconds
-from coord.cli.database import add_database_arguments, database_of
 from coord.cli.dns_check import check_dns
+from coord.cli.flags import add_endpoints, add_output, seconds
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
+from coord.cli.selection import selected
 from coord.cli.settings import add_arguments, settings_of
 from coord.cli.subparsers import Subparsers
 from coord.errors import ConfigurationError, Unavailable
@@ -56,19 +56,19 @@ def add_parser(subparsers: Subparsers) -> None:
         epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
     )
     add_arguments(parser)
-    add_database_arguments(parser, group=False)
+    add_endpoints(parser)
     parser.add_argument(
         "--seconds", type=seconds, default=5.0, metavar="DURATION", help="how long to measure the clock; default: 5"
     )
-    parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
+    add_output(parser)
     parser.set_defaults(func=doctor)
 
 
 def doctor(args: argparse.Namespace) -> int:
     # Errors from querying members are reported as findings, so do not log them as well.
     logging.getLogger("coord").addHandler(logging.NullHandler())
-    if (database := database_of(args)) is not None:
-        results = database_checks.findings(database)
+    if selected(args).store == "PostgreSQL":
+        results = database_checks.findings(selected(args).settings())
     else:
         settings = settings_of(args, os.environ)
         control = control_address(settings.control, settings.data_dir)

@@ -7,10 +7,10 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import NO_QUORUM, OK, USAGE, CommandError
-from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import local_time, print_json, table
-from coord.cli.reading import reader_of
-from coord.cli.status import UNKNOWN, for_json
+from coord.cli.selection import selected
+from coord.cli.status_output import UNKNOWN, for_json
 from coord.cli.subparsers import Subparsers
 
 
@@ -54,7 +54,7 @@ def _group_status(client: ControlClient) -> dict[str, Any]:
 
 
 def members(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         reply = _group_status(client)
     if args.output == "json":
         print_json(for_json(reply)["members"])
@@ -69,7 +69,7 @@ def members(args: argparse.Namespace) -> int:
 
 
 def leader(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         reply = _group_status(client)
     name = reply["leader"]
     if name is None:
@@ -86,7 +86,7 @@ def leader(args: argparse.Namespace) -> int:
 
 
 def history(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         changes = client.call("history")
     if args.output == "json":
         print_json(changes)
@@ -105,7 +105,7 @@ def _moment(at: float | None) -> str:
 
 
 def transfer(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         name = client.call("transfer", args.timeout, to=args.to)
     if args.output == "json":
         print_json({"leader": name})

@@ -18,8 +18,9 @@ from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, NO_QUORUM, OK, USAGE, CommandError
 from coord._consensus.raft.quorum import majority
 from coord._platform.clock import clock
-from coord.cli.control import add_node_arguments, add_timeout, addresses_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, print_json, printable, table
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 from coord.transports.address import Address
 
@@ -47,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def compare(args: argparse.Namespace) -> int:
     deadline = clock() + args.timeout
-    addresses = addresses_of(args.data_dir or [], args.control or [])
+    addresses = selected(args).addresses()
     hashes: Hashes = {}
     complained: set[str] = set()
     while True:

@@ -25,9 +25,10 @@ from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
 from coord._platform.users import current_user
 from coord.cli import job_output
-from coord.cli.control import add_node_arguments, seconds
-from coord.cli.job_store import job_store_of
+from coord.cli.flags import add_node_arguments, seconds
+from coord.cli.job_store import ControlStore
 from coord.cli.output import print_json
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 _Action = Callable[[JobStore, argparse.Namespace], int]
@@ -90,8 +91,10 @@ def _time(text: str) -> datetime:
 def _perform(action: _Action, args: argparse.Namespace) -> int:
     if "name" in args:
         check_name(args.name, "job", NAME_BYTES_MAX)
-    with job_store_of(args, read_only=action in (_ls, _show)) as store:
-        return action(store, args)
+    group = selected(args)
+    group.timeout = None  # --timeout is for the run, and must not change how long connecting may take
+    with group.read() if action in (_ls, _show) else group.connect() as client:
+        return action(ControlStore(client, is_local=group.data_dir is not None), args)
 
 
 def _report(args: argparse.Namespace, result: object, *lines: str) -> int:

@@ -1,29 +1,23 @@
-"""Gives commands a `JobStore`: an ordinary client for `--endpoints`, and otherwise the member's control socket."""
+"""The `JobStore` of commands, which forwards each call to a control connection."""
 
 from __future__ import annotations
 
-import argparse
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from functools import cached_property, partial
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.wire.job_state import JobHolder
-from coord._features.calls.caller import caller_of
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.revocation import CANNOT_REVOKE
 from coord._features.jobs.records import LOCK, timestamp
 from coord._features.jobs.rules import Period, Update
-from coord._features.jobs.store import CoordinatorStore, JobStore
 from coord._platform.clock import clock
-from coord.cli.control import client_of, client_settings, data_dir_of, endpoints_of
 from coord.cli.output import complain
-from coord.cli.reading import reader_of
-from coord.cli.remote import start_client
 from coord.errors import Conflict, CoordError
 
 #: The timeout of one request, and of a listing.
@@ -31,45 +25,18 @@ ANSWER_SECONDS, _LIST_SECONDS = 10.0, 60.0
 _CONFLICT = "another writer is modifying or owns the job's keys under coord/once"
 
 
-@contextmanager
-def job_store_of(args: argparse.Namespace, *, read_only: bool = False) -> Iterator[JobStore]:
-    """Connect to the selected group. A read-only store also works while the member is stopped."""
-    if endpoints_of(args):
-        client = start_client(client_settings(args), None)
-        try:
-            yield _ClientStore(caller_of(client))
-        finally:
-            client.stop()
-    elif read_only:
-        with reader_of(args) as reader:
-            yield ControlStore.on(reader, is_local=data_dir_of(args) is not None)
-    else:
-        yield ControlStore(partial(client_of, args), is_local=data_dir_of(args) is not None)
-
-
-class _ClientStore(CoordinatorStore):
-    def warn(self, text: str) -> None:
-        complain(text)
-
-
 class ControlStore:
-    """A `JobStore` that uses the control socket of a member of any release."""
+    """A `JobStore` that works on every backend, and with members of every release."""
 
     errors: tuple[type[Exception], ...] = CommandError, CoordError
     #: Identifies the hold that fenced commits require.
     sequencer = ""
 
-    def __init__(self, connect: Callable[[], AbstractContextManager[ControlClient]], *, is_local: bool = False) -> None:
-        """Create a store. `is_local` means that the node serves a data directory on this machine.
-
-        Each request calls `connect`, because the node closes idle connections and may move to another process.
-        """
-        self._connect, self._is_local = connect, is_local
-
-    @classmethod
-    def on(cls, client: ControlClient, *, is_local: bool = False) -> ControlStore:
-        """Return a store that uses an open connection."""
-        return cls(lambda: nullcontext(client), is_local=is_local)
+    def __init__(self, client: ControlClient, *, is_local: bool = False) -> None:
+        """Create a store. `is_local` means that the node serves a data directory on this machine."""
+        # Each request reconnects, because a member closes idle connections and may move to another process.
+        self._connect = client.another
+        self._is_local = is_local
 
     @cached_property
     def _status(self) -> Any:

@@ -11,10 +11,10 @@ from typing import Any
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.child import Child, Signals, find
-from coord.cli.control import add_node_arguments, add_timeout, client_of, seconds, try_seconds
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import complain, print_json, printable, table
-from coord.cli.reading import reader_of
+from coord.cli.selection import selected
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
@@ -86,7 +86,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def release(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.name) for lock in page]
         holders = [holder for lock in locks if lock["name"] == args.name for holder in lock["holders"]]
         if not holders:
@@ -112,7 +112,7 @@ def _revoke_all(args: argparse.Namespace, client: ControlClient, holders: list[d
 
 
 def ls(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.prefix) for lock in page]
     if args.output == "json":
         print_json(locks)
@@ -148,7 +148,7 @@ def _rows(lock: dict[str, Any]) -> list[list[str]]:
 def run(args: argparse.Namespace) -> int:
     fork_if_pid_1()
     find(args.command[0])
-    timeout = try_seconds(args) if args.no_wait else args.timeout
+    timeout = selected(args).try_seconds if args.no_wait else args.timeout
 
     def start(token: int, sequencer: str, kill_at: float) -> Child:
         names = {"COORD_LOCK_NAME": args.name, "COORD_LOCK_TOKEN": str(token), "COORD_SEQUENCER": sequencer}
@@ -156,7 +156,7 @@ def run(args: argparse.Namespace) -> int:
 
     with Signals() as signals, ExitStack() as stack:
         with signals.interrupting():
-            client = stack.enter_context(client_of(args))
+            client = stack.enter_context(selected(args).connect())
         request_hold(
             client,
             "lock",

@@ -31,10 +31,7 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
         return interruption.exit_code
     except KeyboardInterrupt:
         return INTERRUPTED
-    except CommandError as error:
-        complain(error)
-        return error.code
-    except CoordError as error:
+    except (CommandError, CoordError) as error:
         complain(error)
         return exit_code(error)
     except UnicodeEncodeError as error:  # Python keeps invalid bytes of arguments and variables as lone surrogates
@@ -52,7 +49,7 @@ def main(arguments: Sequence[str] | None = None, *, application: str = "") -> in
 def _run(arguments: Sequence[str], application: str) -> int:
     # Imported here, so that Ctrl-C during the import prints no traceback.
     from coord.cli.commands import build_parser, warnings_for
-    from coord.cli.control import refuse_on_postgres, select_seeds_on_spare
+    from coord.cli.selection import check_applies
 
     try:
         parser = build_parser(*arguments[:1])
@@ -65,8 +62,7 @@ def _run(arguments: Sequence[str], application: str) -> int:
         args.default_application = application
         for warning in warnings_for(arguments[0], args):
             complain(warning)
-        refuse_on_postgres(arguments[0], args)
-        select_seeds_on_spare(args)
+        check_applies(arguments[0], args)
         code: int = args.func(args)
         return code
     finally:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 
 from coord._backends.control.errors import OK
-from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 _ADD = """You can run this on any node of the group. Before or afterwards, start the new member with an empty directory:
@@ -59,7 +60,7 @@ def _parser(changes: Subparsers, change: str, text: str, more: str = "") -> argp
 
 
 def member(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         client.call(
             "member",
             args.timeout,

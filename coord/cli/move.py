@@ -25,10 +25,11 @@ from coord._consensus.machine.commands import CLOSED, HANDED_OVER, OPEN
 from coord._consensus.machine.move import MoveProgress
 from coord._consensus.storage.directory import is_locked
 from coord._platform.clock import clock
-from coord.cli.control import add_node_arguments, add_timeout, client_of, data_dir_of, seconds
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
+from coord.cli.in_process import start_within_limit
 from coord.cli.move_target import NamespaceClaim, Target
 from coord.cli.output import complain, print_json, printable
-from coord.cli.remote import start_within_limit
+from coord.cli.selection import selected
 from coord.cli.standby import require_single, standby_worker
 from coord.cli.stopped import read_directory
 from coord.cli.subparsers import Subparsers
@@ -81,7 +82,7 @@ def run(args: argparse.Namespace) -> int:
 @contextmanager
 def _running_member(args: argparse.Namespace) -> Iterator[None]:
     """Run the group's only member in this process if the application is stopped."""
-    path = data_dir_of(args)
+    path = selected(args).data_dir
     if path is None or is_locked(path) or (stored := read_directory(path)) is None:
         yield
         return
@@ -102,7 +103,7 @@ class _Mover:
         self._args = args
         self._seen = self._query()
         self._attempt = self._seen.attempt
-        with client_of(args) as client:
+        with selected(args).connect() as client:
             status = client.call("status")
         self.group: str = status["group"]
         self._source: str = status["cluster_id"]
@@ -120,9 +121,8 @@ class _Mover:
                 if self._seen.stage == HANDED_OVER and self._seen.attempt == self._attempt:
                     target.open(claim)
             except (CommandError, CoordError) as error:
-                code = error.code if isinstance(error, CommandError) else exit_code(error)
                 remedy = "The group stays closed. Repeat the move, or pass --undo."
-                raise CommandError(f"{str(error).rstrip('.')}. {remedy}", code) from error
+                raise CommandError(f"{str(error).rstrip('.')}. {remedy}", exit_code(error)) from error
             claim = target.find(claim.id)
             self._check_attempt(claim)
             if not claim.opened:
@@ -201,7 +201,7 @@ class _Mover:
         self._seen = self._query(self._attempt, self._seen.stage, after, to, claim)
 
     def _query(self, *step: int | str) -> MoveProgress:
-        with client_of(self._args) as client:
+        with selected(self._args).connect() as client:
             return MoveProgress(*client.call("move", self._args.timeout, step=step))
 
     def _target(self) -> Target:

@@ -14,8 +14,8 @@ from coord._backends.etcd.gateway import Gateway, Json, NoLease
 from coord._backends.etcd.layout import ONE_KEY, Layout, new_lease, to_etcd
 from coord._consensus.machine.move import MoveProgress
 from coord._platform.clock import clock
-from coord.cli.control import client_of
 from coord.cli.move_target import NamespaceClaim, Target, decode_claim
+from coord.cli.selection import selected
 from coord.errors import QuotaExceeded
 
 #: The maximum number of keys, and the approximate maximum size, of one request.
@@ -76,7 +76,7 @@ class EtcdTarget(Target):
     def _keys(self, cluster_time: int) -> list[Key]:
         # The cluster time was read before this clock, so no key expires early.
         now, timeout = clock(), self._args.timeout
-        with client_of(self._args) as client:
+        with selected(self._args).connect() as client:
             rows = client.stream("move_keys", reply_timeout=timeout + _KEYS_SECONDS, timeout=timeout)
             return [(key, value, now + (end - cluster_time) / 1e9 if end else None) for key, value, end in rows]
 

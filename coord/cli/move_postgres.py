@@ -11,15 +11,15 @@ from coord._consensus.machine.move import MoveProgress
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version as protocol
 from coord._features.jobs.records import timestamp
-from coord.cli.control import client_of, endpoints_of
 from coord.cli.database import open_database
 from coord.cli.move_target import NamespaceClaim, Target, decode_claim
+from coord.cli.selection import selected
 from coord.cli.snapshot import request_state
 
 
 class PostgresTarget(Target):
     def __init__(self, settings: Settings, args: argparse.Namespace) -> None:
-        if endpoints_of(args):
+        if selected(args).endpoints:
             raise CommandError(
                 "A move to PostgreSQL needs a member on this machine. Nothing was changed. Run the command on a "
                 "member's machine, with --data-dir DIR.",
@@ -42,7 +42,7 @@ class PostgresTarget(Target):
 
     def open(self, claim: NamespaceClaim) -> None:
         if not claim.opened:
-            with client_of(self._args) as client:
+            with selected(self._args).connect() as client:
                 saved, chunks = request_state(client, self._args.timeout)
                 protocol.check(saved.membership.protocol)
                 state = read_state(chunks)

@@ -19,12 +19,13 @@ from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
 from coord._features.jobs.rules import Period
 from coord.cli.child import Child, Signals, find
-from coord.cli.control import add_node_arguments, data_dir_of, seconds, try_seconds
+from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.init import fork_if_pid_1
 from coord.cli.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.once_connection import connect
 from coord.cli.once_ls import ls
 from coord.cli.output import complain
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import TERMINATION_HELP, Lost, Supervisor, add_grace, print_notice, request_hold
 from coord.errors import Conflict
@@ -99,7 +100,7 @@ class _NothingToDo(CommandError):
 
 def _is_settled(period: Period, client: ControlClient) -> bool:
     """Return whether the job has completed for this period and its record does not need to be updated."""
-    check = rules.check(period, ControlStore.on(client).read, timestamp())
+    check = rules.check(period, ControlStore(client).read, timestamp())
     if check.done and check.key_reused:
         complain(rules.key_reused_warning(period))
     return check.done and check.renewal is None
@@ -183,7 +184,7 @@ def run(args: argparse.Namespace) -> int:
             if client is None:
                 return _report_skipped(args, "already done")
             stack.enter_context(client)
-            store = ControlStore(partial(ControlClient, client.address), is_local=data_dir_of(args) is not None)
+            store = ControlStore(client, is_local=selected(args).data_dir is not None)
             job = _CommandRun(period, args.command, store, signals)
             if job.recorder.is_done():
                 return _report_skipped(args, "already done")
@@ -191,7 +192,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
-    timeout = try_seconds(args)
+    timeout = selected(args).try_seconds
     request_hold(client, "lock", LOCK + args.name, wait=False, timeout=timeout)
     supervisor = Supervisor(
         client,

@@ -23,10 +23,10 @@ from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
 from coord._platform.users import other_owner
-from coord.cli.control import client_of, data_dir_of
-from coord.cli.remote import InProcessConnection, start_within_limit
+from coord.cli.in_process import InProcessConnection, start_within_limit
+from coord.cli.selection import selected
 from coord.cli.standby import is_recovering, is_standby, require_single, standby_worker
-from coord.cli.stopped import StoredClient, read_directory
+from coord.cli.stopped import read_directory
 from coord.client import Client
 from coord.transports.address import parse_peer
 from coord.transports.ipc import is_listening
@@ -46,20 +46,20 @@ def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> Contro
 
     Returns None instead of starting a worker if `is_done` is true, as it is for most calls from cron.
     """
-    path = data_dir_of(args)
+    path = selected(args).data_dir
     if path is None:
         if args.create:
             raise CommandError("--create needs a data directory. Pass --data-dir DIR.", USAGE)
-        return client_of(args)
+        return selected(args).connect()
     path = os.path.realpath(path)
     deadline = clock() + _START_SECONDS
     while True:
         try:
-            with client_of(args) as client:
+            with selected(args).connect() as client:
                 status = client.call("status")
                 name, group = status["name"], status["group"]
                 if [member["name"] for member in status["members"]] != [name] or not _has_workers(path):
-                    return client_of(args)
+                    return selected(args).connect()
                 if is_done(client):
                     return None
             break
@@ -90,7 +90,7 @@ def _connect_stopped(path: str, create: bool, period: Period, is_done: IsDone) -
             )
         return _start_worker(path, ALONE, "coord", period)
     require_single(stored)
-    with StoredClient(stored) as client:
+    with InProcessConnection(stored.coordinator) as client:
         if is_done(client):
             return None
     _require_shared_socket(path)
@@ -110,7 +110,7 @@ def _require_shared_socket(path: str) -> None:
 
 def _start_worker(path: str, name: str, group: str, period: Period, ttl_max: int = 0) -> ControlClient:
     worker = start_within_limit(partial(standby_worker, path, name, group), _START_SECONDS, ttl_max)
-    connection = InProcessConnection(worker)
+    connection = InProcessConnection.owning(worker)
     try:
         if is_standby(path):
             _await_dead_holder(worker, path, LOCK + period.name)

@@ -15,10 +15,9 @@ from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.timetable import SCHEDULES, period_key
 from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
-from coord.cli.control import data_dir_of
 from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, local_time, print_json, table, zoned_time
-from coord.cli.reading import reader_of
+from coord.cli.selection import selected
 
 #: Record fields that only `coord job` reports.
 _OMITTED = "crashes", "delay", "earlier", "revision", "success_revision", "traceback", "triggered_by"
@@ -36,8 +35,8 @@ _NO_RECORD = {
 
 
 def ls(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
-        store, runs, jobs = ControlStore.on(client, is_local=data_dir_of(args) is not None), [], []
+    with selected(args).read() as client:
+        store, runs, jobs = ControlStore(client, is_local=selected(args).data_dir is not None), [], []
         for name, job in _read_runs(store, args.name).items():
             last = job.last()
             jobs.append(job_state(name, last, job.holder, store.now()))

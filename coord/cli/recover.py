@@ -11,8 +11,9 @@ from coord._backends.backup.new_group import NewGroup, force_new_group, mint, ra
 from coord._backends.backup.survey import Survey, survey
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._consensus.storage.offline import StoppedDirectory, open_stopped
-from coord.cli.control import data_dir_variable
+from coord.cli.flags import add_output
 from coord.cli.output import print_json, printable
+from coord.cli.selection import local_defaults
 from coord.cli.subparsers import Subparsers
 
 _DESCRIPTION = """\
@@ -46,12 +47,12 @@ def add_parser(subparsers: Subparsers) -> None:
     backup = parser.add_mutually_exclusive_group()
     backup.add_argument("--backup", metavar="DIR", help="where to back up the data directory; default: next to it")
     backup.add_argument("--no-backup", action="store_true", help="do not back up the data directory first")
-    parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
+    add_output(parser)
     parser.set_defaults(func=recover)
 
 
 def recover(args: argparse.Namespace) -> int:
-    path = args.data_dir or data_dir_variable()
+    path = args.data_dir or local_defaults()[1]
     if not path:
         raise CommandError("No member was specified. Pass --data-dir DIR, or set COORD_DATA_DIR.", USAGE)
     if not (args.force_new_cluster or args.dry_run):

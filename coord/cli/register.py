@@ -6,8 +6,9 @@ import argparse
 
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.config import print_entry, value_of
-from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 
@@ -41,20 +42,20 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def get(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         return print_entry(args, client.call("register_get", args.timeout, name=args.key))
 
 
 def put(args: argparse.Namespace) -> int:
     value = value_of(args)
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         version = client.call("register_set", args.timeout, name=args.key, value=value, version=args.if_version)
     print_json({"name": args.key, "version": version} if args.output == "json" else version)
     return OK
 
 
 def ls(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         arguments = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
         names = [
             name for page in client.stream("registers", reply_timeout=args.timeout + 5.0, **arguments) for name in page
@@ -67,7 +68,7 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def forget(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         existed = client.call("forget", args.timeout, name=args.key)
     if args.output == "json":
         print_json({"name": args.key, "forgotten": existed})

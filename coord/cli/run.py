@@ -8,9 +8,10 @@ from dataclasses import dataclass
 
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
-from coord.cli.control import add_node_arguments, client_of
+from coord.cli.flags import add_node_arguments
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import Interrupted
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 from coord.cli.supervisor import (
     TERMINATION_HELP,
@@ -77,7 +78,7 @@ def run_if_leader(args: argparse.Namespace) -> int:
     fork_if_pid_1()
     find(args.command[0])
     # Fail immediately if no node is reachable at startup. Later outages are retried.
-    with client_of(args):
+    with selected(args).connect():
         pass
     after_runs, after_failures = RestartBackoff(1.0, 60.0), RestartBackoff(0.2, 5.0)
     complaint = ""
@@ -117,7 +118,7 @@ def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
 
     with ExitStack() as stack:
         with signals.interrupting():
-            client = stack.enter_context(client_of(args))
+            client = stack.enter_context(selected(args).connect())
         request_hold(client, "election", args.election, priority=args.priority, value=args.value)
         return Supervisor(
             client,

@@ -8,9 +8,9 @@ from typing import Any
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._consensus.security.permissions import ELECTION
-from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable, table
-from coord.cli.reading import reader_of
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 SESSION_END_HELP = """\
@@ -45,7 +45,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def ls(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         found = sessions(client)
     if args.output == "json":
         print_json(found)
@@ -78,7 +78,7 @@ def _served_text(work: str, held: list[str]) -> str:
 
 
 def end(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         found = [row for row in sessions(client) if args.who in (row["owner"], row["session"])]
         if not found:
             raise CommandError(f"No session matches {args.who!r}. `coord session ls` lists the sessions.", FAILED)

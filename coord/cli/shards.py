@@ -14,9 +14,9 @@ from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire import shard_layout
 from coord._consensus.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
-from coord.cli.control import add_node_arguments
+from coord.cli.flags import add_node_arguments
 from coord.cli.output import print_json, table
-from coord.cli.reading import reader_of
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 #: Seconds to wait for each part of a listing.
@@ -41,7 +41,7 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def _list_sets(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         summaries = [_summarize(client, stored) for stored in _read_sets(client, shard_layout.KEYS)]
     if args.output == "json":
         print_json([summary._asdict() for summary in summaries])
@@ -53,7 +53,7 @@ def _list_sets(args: argparse.Namespace) -> int:
 
 
 def _list_items(args: argparse.Namespace) -> int:
-    with reader_of(args) as client:
+    with selected(args).read() as client:
         sets = _read_sets(client, shard_layout.key_prefix(args.name))
         if [stored.name for stored in sets] != [args.name]:
             raise CommandError(f"There is no shard set {args.name!r}. `coord shards ls` lists the sets.", FAILED)

@@ -30,15 +30,16 @@ from coord._backends.backup.survey import replay, survey
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._backends.control.state_export import FORMAT_VERSION, BackupMetadata
+from coord._backends.settings import Settings
 from coord._consensus.machine.state_snapshot import DamagedState, MachineState, read_state
 from coord._consensus.raft.membership import read_membership
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.frame import fingerprint
 from coord._platform import file_locks, files
 from coord.cli import database_backup
-from coord.cli.control import add_timeout, addresses_of, data_dir_of
-from coord.cli.database import add_database_arguments, database_of
+from coord.cli.flags import add_endpoints, add_output, add_timeout
 from coord.cli.output import print_json, printable, table
+from coord.cli.selection import local_defaults, selected
 from coord.cli.subparsers import Subparsers
 from coord.node import Node
 
@@ -67,6 +68,8 @@ _HAS_REGISTERS = (
     "saved. Pass --without-registers to back up the remaining state."
 )
 
+_DATABASE_HELP = "the URL of a PostgreSQL database"
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("snapshot", help="save, inspect or restore a backup of the group's state")
@@ -79,7 +82,7 @@ def add_parser(subparsers: Subparsers) -> None:
         epilog="exit codes: 0 the backup is intact, 1 it is damaged or unreadable",
     )
     parser.add_argument("file", metavar="FILE")
-    _add_output(parser)
+    add_output(parser)
     parser.set_defaults(func=inspect)
     _add_restore(actions)
 
@@ -101,9 +104,9 @@ def _add_save(actions: Subparsers) -> None:
         "-d", "--data-dir", metavar="DIR", help="the data directory of a running or stopped member (COORD_DATA_DIR)"
     )
     parser.add_argument("--control", metavar="ADDRESS", help="the control socket of a running member (COORD_CONTROL)")
-    add_database_arguments(parser)
+    add_endpoints(parser, "group", accepted=_DATABASE_HELP)
     add_timeout(parser)
-    _add_output(parser)
+    add_output(parser)
     parser.set_defaults(func=save)
 
 
@@ -134,11 +137,11 @@ def _add_restore(actions: Subparsers) -> None:
     parser.add_argument(
         "--attempt", type=int, metavar="N", help="restore attempt number, starting at 1; use the same for all members"
     )
-    add_database_arguments(parser, group=False)
+    add_endpoints(parser, accepted=_DATABASE_HELP)
     parser.add_argument(
         "--without-registers", action="store_true", help="restore to PostgreSQL even if the old group used registers"
     )
-    _add_output(parser)
+    add_output(parser)
     parser.set_defaults(func=restore)
 
 
@@ -149,8 +152,15 @@ def _path(text: str) -> str:
     return text
 
 
-def _add_output(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-o", "--output", choices=("table", "json"), default="table", help="default: table")
+def _database_of(args: argparse.Namespace) -> Settings | None:
+    """Return the settings of the selected group in PostgreSQL, or None if the command is to use a member."""
+    if selected(args).store == "PostgreSQL":
+        return selected(args).settings()
+    if args.endpoints is not None:
+        raise CommandError(
+            "For this command, --endpoints must be a postgresql:// URL. To select a member, pass --data-dir DIR.", USAGE
+        )
+    return None
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -291,7 +301,7 @@ def save(args: argparse.Namespace) -> int:
     directory = os.path.dirname(os.path.abspath(args.file))
     if not os.path.isdir(directory):
         raise CommandError(f"{args.file} cannot be written: there is no directory {directory}", USAGE)
-    if (settings := database_of(args)) is not None:
+    if (settings := _database_of(args)) is not None:
         saved, cut = database_backup.capture(settings)
         saved, source = write_file(args.file, saved, cut.chunks()), "PostgreSQL"
     else:
@@ -308,12 +318,9 @@ def save(args: argparse.Namespace) -> int:
 
 
 def _save_member(args: argparse.Namespace) -> tuple[BackupMetadata, str]:
-    addresses = addresses_of([args.data_dir] if args.data_dir else [], [args.control] if args.control else [])
-    if len(addresses) > 1:
-        raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
-    path = data_dir_of(args)
+    path = selected(args).data_dir or (selected(args).endpoints and local_defaults()[1])
     try:
-        client = ControlClient(addresses[0])
+        client = selected(args).connect_member()
     except Unreachable:
         if path is None:
             raise
@@ -435,7 +442,7 @@ def _contents(state: MachineState) -> dict[str, Any]:
 
 
 def restore(args: argparse.Namespace) -> int:
-    if (settings := database_of(args)) is not None:
+    if (settings := _database_of(args)) is not None:
         if (args.name, args.peers, args.attempt) != (None, None, None):
             raise CommandError(
                 "--name, --peers and --attempt do not apply to PostgreSQL. Remove them, or pass --data-dir DIR.", USAGE

@@ -7,35 +7,39 @@ still show its state.
 from __future__ import annotations
 
 import argparse
-import math
-import select
 import sys
 import time
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import NamedTuple
 
 from coord._backends.control.client import ControlClient
-from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError
-from coord._backends.stores import store_of
+from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._platform.clock import clock
-from coord.cli.control import add_node_arguments, addresses_of, client_settings, endpoints_of, seconds
-from coord.cli.database import add_database_arguments, client_flags, database_of
-from coord.cli.elections import election_lines
-from coord.cli.output import BOLD, GREEN, RED, YELLOW, Canvas, complain, print_json, printable, style, table
-from coord.cli.problems import PROBLEM_SECONDS, problem_lines
-from coord.cli.store_status import show
+from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
+from coord.cli.output import RED, Canvas, complain, print_json, printable, style
+from coord.cli.selection import Selection, selected
+from coord.cli.status_output import Reply, etcd_json, etcd_lines, for_json, member_lines, rank
 from coord.cli.subparsers import Subparsers
-from coord.transports.address import Address
+from coord.transports.poller import wait_readable
 
-_HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")
-_NUMBERS = frozenset(("TERM", "MATCH", "LAG", "APPLIED"))
-#: Shown for values that the queried node cannot know.
-UNKNOWN = "-"
 #: A node that does not answer within this many seconds is overloaded.
 _REPLY_SECONDS = 15.0
 _INTERVAL_MIN_SECONDS = 0.1
+#: Seconds to wait for the jobs to be read.
+_PROBLEM_SECONDS = 10.0
 
-Reply = dict[str, Any]
+#: For each selected node, its reply or the reason why there is none.
+Round = list[Reply | CommandError]
+
+
+class _Source(NamedTuple):
+    """The parts of the command that depend on the backend."""
+
+    rounds: Iterator[Round]
+    lines: Callable[[Sequence[Reply]], list[str]]
+    as_json: Callable[[Reply], Reply]
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -46,11 +50,11 @@ def add_parser(subparsers: Subparsers) -> None:
         "A node knows only its own term, applied index and state hash, so "
         "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
         "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
-        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 3 PostgreSQL is unavailable, "
+        epilog="exit codes: 0 all queried nodes responded, 1 a node was unreachable, 3 the endpoints are unavailable, "
         "5 a node timed out",
     )
     add_node_arguments(parser, several=True)
-    add_database_arguments(parser)
+    add_endpoints(parser, *REMOTE)
     parser.add_argument(
         "-w",
         "--watch",
@@ -68,109 +72,107 @@ def _interval(text: str) -> float:
 
 
 def status(args: argparse.Namespace) -> int:
-    flags = client_flags(args)
-    if (store := store_of(endpoints_of(flags))) is not None and store[0] == "etcd":
-        from coord.cli import etcd_status  # loads the client
+    with ExitStack() as stack:
+        source = _open_source(selected(args), args.interval, stack)
+        first = next(source.rounds)
+        errors = list(_errors(first).values())
+        if len(errors) == len(first):
+            raise errors[0]
+        if args.watch:
+            with suppress(KeyboardInterrupt):
+                _watch(source, first, args)
+            return OK
+    for error in errors:
+        complain(error)
+    _print(source, _replies(first), args.output)
+    return errors[0].code if errors else OK
 
-        return show(args, etcd_status.summaries(client_settings(flags)), etcd_status.lines)
-    if (settings := database_of(args)) is not None:
+
+def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source:
+    if group.store == "PostgreSQL":
         from coord.cli import database_status  # loads the state machine
 
-        return show(args, database_status.summaries(settings), database_status.lines)
-    pollers = [StatusPoller(address) for address in addresses_of(args.data_dir or [], args.control or [])]
-    poll_all(pollers, clock() + _REPLY_SECONDS)
-    problems = [each.problem for each in pollers if each.problem is not None]
-    if len(problems) == len(pollers):
-        raise problems[0]
-    _add_problems(pollers, PROBLEM_SECONDS)
-    if args.watch:
-        try:
-            _watch(pollers, args)
-        except KeyboardInterrupt:
-            return OK
-    for problem in problems:
-        complain(problem)
-    _print([each.reply for each in pollers if each.reply is not None], args.output)
-    return problems[0].code if problems else OK
+        summaries = stack.enter_context(closing(database_status.summaries(group.settings())))
+        return _Source(([summary] for summary in summaries), database_status.lines, dict)
+    if group.endpoints:
+        pollers = [_Poller(stack.enter_context(group.connect()).another)]
+    else:
+        pollers = [_Poller(partial(ControlClient, address)) for address in group.addresses()]
+    if group.store == "etcd":
+        return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
+    return _Source(_rounds(pollers, interval), member_lines, for_json)
 
 
-class StatusPoller:
+class _Poller:
     """Polls one node for its status without blocking."""
 
-    def __init__(self, address: Address) -> None:
-        self.reply: Reply | None = None
-        #: Why there is no reply.
-        self.problem: CommandError | None = None
-        self.address = address
-        self._client: ControlClient | None = None
+    #: The latest reply, or why there is none.
+    result: Reply | CommandError
 
-    @property
-    def is_pending(self) -> bool:
-        """Whether a request is in flight."""
-        return self._client is not None
+    def __init__(self, connect: Callable[[], ControlClient]) -> None:
+        self.connect = connect
+        #: The connection of the request that is in flight.
+        self.pending: ControlClient | None = None
 
     def send_request(self) -> None:
         """Send a request unless one is in flight. Each request reconnects, because the node may have restarted."""
-        if self._client is None:
+        if self.pending is None:
             try:
-                self._client = ControlClient(self.address)
-                self._client.begin("status")
+                self.pending = self.connect()
+                self.result = self.pending.timeout_error()  # unless a reply arrives in time
+                self.pending.begin("status")
             except CommandError as error:
-                self._settle(None, error)
+                self._settle(error)
 
     def receive(self) -> None:
         """Process the responses that have arrived."""
-        assert self._client is not None
+        assert self.pending is not None
         try:
-            for _, reply in self._client.arrived():
-                self._settle(reply, None)
+            for _, reply in self.pending.arrived():
+                self._settle(reply)
         except CommandError as error:
-            self._settle(None, error)
+            self._settle(error)
 
-    def time_out(self) -> None:
-        """Record that the node did not respond in time. The response may still arrive."""
-        self.reply = None
-        self.problem = CommandError(f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT)
-
-    def fileno(self) -> int:
-        assert self._client is not None
-        return self._client.fileno()
-
-    def _settle(self, reply: Reply | None, problem: CommandError | None) -> None:
-        if self._client is not None:
-            self._client.close()
-        self._client, self.reply, self.problem = None, reply, problem
+    def _settle(self, result: Reply | CommandError) -> None:
+        if self.pending is not None:
+            self.pending.close()
+        self.pending = None
+        self.result = result
 
 
-def poll_all(pollers: Sequence[StatusPoller], deadline: float) -> None:
-    """Query all nodes, and wait for responses until `deadline`.
+def _rounds(pollers: Sequence[_Poller], interval: float) -> Iterator[Round]:
+    yield _poll(pollers, _REPLY_SECONDS)
+    while True:
+        yield _poll(pollers, interval)
 
-    Raises CommandError if the nodes belong to different groups.
-    """
+
+def _poll(pollers: Sequence[_Poller], timeout: float) -> Round:
+    """Query all nodes. Raises CommandError if they belong to different groups."""
+    deadline = clock() + timeout
     for each in pollers:
         each.send_request()
-    while pending := [each for each in pollers if each.is_pending]:
-        ready, _, _ = select.select(pending, [], [], max(0.0, deadline - clock()))
-        for each in ready:
-            each.receive()
-        if not ready:
-            for each in pending:
-                each.time_out()
+    while pending := {each.pending.fileno(): each for each in pollers if each.pending is not None}:
+        if not (ready := wait_readable(list(pending), max(0.0, deadline - clock()))):
             break
-    groups = {(each.reply["group"], each.reply["cluster_id"][:16]) for each in pollers if each.reply is not None}
+        for descriptor in ready:
+            pending[descriptor].receive()
+    results = [each.result for each in pollers]
+    groups = {(reply["group"], reply["cluster_id"][:16]) for reply in _replies(results)}
     if len(groups) > 1:
         raise CommandError(f"The nodes are in different groups: {', '.join(sorted(name for name, _ in groups))}", USAGE)
+    _add_problems(pollers, min(timeout, _PROBLEM_SECONDS))
+    return results
 
 
-def _add_problems(pollers: Sequence[StatusPoller], timeout: float) -> None:
+def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
     """Add the group's problems to each reply, according to the best informed node. Older releases cannot list them."""
-    replies = {each.address: each.reply for each in pollers if each.reply is not None and not each.reply.get("spare")}
-    able = [address for address, reply in replies.items() if "problems" in reply.get("operations", ())]
+    replies = {each: each.result for each in pollers if isinstance(each.result, dict) and not each.result.get("spare")}
+    able = [each for each, reply in replies.items() if "problems" in reply.get("operations", ())]
     if not able:
         return
-    best = max(able, key=lambda address: _rank(replies[address]))
+    best = max(able, key=lambda each: rank(replies[each]))
     try:
-        with ControlClient(best) as client:
+        with best.connect() as client:
             found = client.call("problems", timeout)
     except CommandError as error:
         problem = {"kind": "unreachable", "name": replies[best]["group"], "text": str(error)}
@@ -179,12 +181,15 @@ def _add_problems(pollers: Sequence[StatusPoller], timeout: float) -> None:
         reply.update(found)
 
 
-def _rank(reply: Reply) -> tuple[int, bool]:
-    # The node with the highest term knows the newest leader, and the leader knows most about the other members.
-    return reply["term"], reply["role"] == "leader"
+def _replies(results: Round) -> list[Reply]:
+    return [result for result in results if isinstance(result, dict)]
 
 
-def _watch(pollers: Sequence[StatusPoller], args: argparse.Namespace) -> None:
+def _errors(results: Round) -> dict[int, CommandError]:
+    return {number: result for number, result in enumerate(results) if isinstance(result, CommandError)}
+
+
+def _watch(source: _Source, results: Round, args: argparse.Namespace) -> None:
     """Show the status until Ctrl-C. Unresponsive nodes are retried while the other nodes' responses are shown."""
     canvas = Canvas(sys.stdout)
     draws = canvas.live and args.output == "table"
@@ -192,102 +197,29 @@ def _watch(pollers: Sequence[StatusPoller], args: argparse.Namespace) -> None:
     silent: set[int] = set()
     try:
         while True:
-            due = clock() + args.interval
-            replies = [each.reply for each in pollers if each.reply is not None]
-            problems = {number: each.problem for number, each in enumerate(pollers) if each.problem is not None}
+            replies = _replies(results)
+            errors = _errors(results)
             if draws:
-                shown = _lines(replies) if replies else shown
-                why = [style(f"{printable(str(problem))} (retrying)", RED) for problem in problems.values()]
+                shown = source.lines(replies) if replies else shown
+                why = [style(f"{printable(str(error))} (retrying)", RED) for error in errors.values()]
                 canvas.draw([*shown, *why, "", f"every {args.interval:g} s until Ctrl-C"])
             else:
-                for number in problems.keys() - silent:
-                    complain(f"{problems[number]} (retrying)")
-                silent = set(problems)
+                for number in errors.keys() - silent:
+                    complain(f"{errors[number]} (retrying)")
+                silent = set(errors)
                 if replies:
-                    _print(replies, args.output)
+                    _print(source, replies, args.output)
                     print(end="" if args.output == "json" else "\n", flush=True)
-            time.sleep(max(0.0, due - clock()))
-            poll_all(pollers, clock() + args.interval)
-            _add_problems(pollers, min(args.interval, PROBLEM_SECONDS))
+            time.sleep(args.interval)
+            results = next(source.rounds)
     finally:
         if draws:
             canvas.finish()
 
 
-def _print(replies: Sequence[Reply], form: str) -> None:
+def _print(source: _Source, replies: Sequence[Reply], form: str) -> None:
     if form == "json":
         for reply in replies:
-            print_json(for_json(reply))
+            print_json(source.as_json(reply))
     else:
-        for line in _lines(replies):
-            print(line)
-
-
-def _lines(replies: Sequence[Reply]) -> list[str]:
-    waiting = [printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")]
-    if all(reply.get("spare") for reply in replies):
-        return waiting
-    best = max(replies, key=_rank)
-    quorum = "quorum yes" if best["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
-    own = {reply["name"]: reply for reply in replies}
-    rows = [_row(member, best, own.get(member["name"])) for member in best["members"]]
-    return [
-        *problem_lines(best),
-        f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
-        *table(_HEADER, rows, _NUMBERS, _colour_of),
-        *waiting,
-        *election_lines(best),
-    ]
-
-
-def _colour_of(row: Sequence[str]) -> str:
-    _, role, _, alive, *_ = row
-    return RED if alive == "NO" else {"leader": f"{BOLD};{GREEN}", "candidate": YELLOW}.get(role, "")
-
-
-def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]:
-    """Return the table row for one member.
-
-    The row combines the queried node's view (`seen_by`) with the member's own reply, if there is one.
-    """
-    name = member["name"]
-    leads = seen_by["role"] == "leader"
-    role = UNKNOWN
-    if own is not None:
-        role = own["role"]
-    elif name == seen_by["leader"]:
-        role = "leader"
-    elif seen_by["leader"] is not None:
-        role = "follower" if member["voter"] else "learner"
-    knows_liveness = leads or own is not None or name == seen_by["leader"]
-    alive = "yes" if member["alive"] or own is not None else "NO"
-    return [
-        name,
-        role,
-        UNKNOWN if own is None else str(own["term"]),
-        alive if knows_liveness else UNKNOWN,
-        str(member["match_index"]) if leads else UNKNOWN,
-        str(member["lag"]) if leads else UNKNOWN,
-        UNKNOWN if own is None else str(own["applied_index"]),
-        UNKNOWN if own is None else own["state_hash"],
-        member["address"] or UNKNOWN,
-    ]
-
-
-def for_json(reply: Reply) -> Reply:
-    """Prepare a status for JSON output. Values that are infinite or unknown to the node become null."""
-    rows = []
-    for member in reply["members"]:
-        hidden: tuple[str, ...] = ()
-        if reply["role"] != "leader":
-            hidden = ("match_index", "lag")
-            if member["name"] not in (reply["name"], reply["leader"]):
-                hidden += ("alive", "last_contact")
-        rows.append(
-            {
-                key: None if key in hidden or (isinstance(value, float) and math.isinf(value)) else value
-                for key, value in member.items()
-            }
-        )
-    shown = {key: value for key, value in reply.items() if key != "operations"}
-    return {**shown, "members": rows}
+        print("\n".join(source.lines(replies)))

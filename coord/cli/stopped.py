@@ -1,4 +1,4 @@
-"""Serves read-only commands from the data directory of a stopped member.
+"""Reads the data directory of a stopped member, for read-only commands.
 
 The directory is neither locked nor changed, so a member can start there at any moment.
 """
@@ -6,23 +6,14 @@ The directory is neither locked nor changed, so a member can start there at any 
 from __future__ import annotations
 
 import os
-import socket
-import threading
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from coord._backends.backup.survey import replay
-from coord._backends.control.client import ControlClient, control_address
-from coord._backends.control.held_locks import CommandHolds
-from coord._backends.control.protocol import ConnectionClosed
-from coord._backends.control.requests import ControlRequest
-from coord._backends.control.server import answer_next
 from coord._backends.control.stored_state import StoredCoordinator
 from coord._consensus.storage.directory import IDENTITY
 from coord._consensus.storage.offline import last_written, read_stopped
-from coord._features.calls.caller import caller_of
 from coord._features.jobs.records import timestamp
-from coord._platform.sockets import socket_pair
 from coord.cli.output import local_time
 from coord.errors import StorageError
 
@@ -84,31 +75,3 @@ def _ago(seconds: float) -> str:
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit} ago"
     return f"{max(0.0, seconds):.0f} s ago"
-
-
-class StoredClient(ControlClient):
-    """A control client that runs operations on a stopped member's data, in a local thread.
-
-    It needs no socket file, so it works on a read-only file system.
-    """
-
-    def __init__(self, stored: StoppedMember) -> None:
-        self._coordinator = stored.coordinator
-        super().__init__(control_address(None, stored.path))
-
-    def _connect(self) -> socket.socket:
-        ours, theirs = socket_pair()
-        self._thread = threading.Thread(target=self._serve, args=(theirs,), name="coord-control-request", daemon=True)
-        self._thread.start()
-        return ours
-
-    def _serve(self, connection: socket.socket) -> None:
-        caller = caller_of(self._coordinator)
-        request = ControlRequest(self._coordinator, caller, CommandHolds(caller, None), None, False, dict, connection)
-        with connection, suppress(ConnectionClosed, OSError):
-            while True:
-                answer_next(request)
-
-    def close(self) -> None:
-        super().close()
-        self._thread.join()

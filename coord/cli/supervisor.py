@@ -24,7 +24,7 @@ from coord._backends.control.protocol import DONE, ENDING, HELD, LEASE, LOST, RE
 from coord._platform.clock import clock
 from coord._platform.posix import select
 from coord.cli.child import Child, Signals
-from coord.cli.control import seconds
+from coord.cli.flags import seconds
 from coord.cli.output import printable
 from coord.transports.poller import wait_readable
 

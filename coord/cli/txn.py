@@ -6,8 +6,9 @@ import argparse
 from typing import Any
 
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord.cli.control import add_node_arguments, add_timeout, client_of
+from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import print_json, printable, table
+from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
 _RESOLVE_HELP = """\
@@ -47,7 +48,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def ls(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         found = list(client.stream("transactions", reply_timeout=args.timeout + 5.0, timeout=args.timeout))
     if args.output == "json":
         print_json(found)
@@ -59,13 +60,13 @@ def ls(args: argparse.Namespace) -> int:
 
 
 def show(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         _print(args, client.call("transaction", args.timeout, id=args.id))
     return OK
 
 
 def resolve(args: argparse.Namespace) -> int:
-    with client_of(args) as client:
+    with selected(args).connect() as client:
         status = client.call("resolve", args.timeout, id=args.id, outcome=args.outcome, finished=args.finished)
     _print(args, status)
     if status["state"] == "in doubt" and status["pending"]:

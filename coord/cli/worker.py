@@ -27,7 +27,7 @@ from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.signals import TERMINATION, die_of
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
-from coord.cli.control import seconds
+from coord.cli.flags import seconds
 from coord.cli.subparsers import Subparsers
 from coord.errors import AuthenticationError, Unavailable
 

@@ -71,6 +71,8 @@ class ControlClient:
 
     def __init__(self, address: Address) -> None:
         self.address = address
+        #: The other side, for error messages.
+        self.peer = f"the node at {address.text}"
         self._socket = self._connect()
         self._reader = FrameReader()
 
@@ -123,10 +125,12 @@ class ControlClient:
         """Return the seconds for which the answer to a non-blocking lock request is known to be held back."""
         return 0.0
 
-    def moved_to(self, timeout: float) -> str | None:
-        """Return the group's new address if `coord move` has closed the group, or None."""
-        to: str | None = self.call("settings", timeout).get("moved_to")
-        return to
+    def another(self) -> ControlClient:
+        """Open a second connection to the same node. Close it before this one."""
+        return ControlClient(self.address)
+
+    def timeout_error(self) -> CommandError:
+        return CommandError(f"{self.peer} is not responding; it may be overloaded", TIMEOUT)
 
     def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
         """Send a request and yield the response items.
@@ -191,19 +195,15 @@ class ControlClient:
         try:
             yield
         except TimeoutError as error:
-            raise CommandError(
-                f"the node at {self.address.text} is not responding; it may be overloaded", TIMEOUT
-            ) from error
+            raise self.timeout_error() from error
         except ConnectionClosed as error:
-            raise Unreachable(
-                f"the node at {self.address.text} has closed the connection and may have stopped"
-            ) from error
+            raise Unreachable(f"{self.peer} has closed the connection and may have stopped") from error
         except BadControlFrame as error:
-            raise CommandError(f"communication with {self.address.text} failed: {error}") from error
+            raise CommandError(f"communication with {self.peer} failed: {error}") from error
         except (TypeError, ValueError, OverflowError) as error:
             raise CommandError(f"the request cannot be sent: {error}", USAGE) from error
         except OSError as error:
-            raise Unreachable(f"the connection to {self.address.text} was lost: {error}") from error
+            raise Unreachable(f"the connection to {self.peer} was lost: {error}") from error
 
     def _connect_error(self, error: OSError) -> str:
         why = error.strerror or error

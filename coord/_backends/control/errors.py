@@ -22,8 +22,10 @@ class CommandError(Exception):
         self.code = code
 
 
-def exit_code(error: CoordError) -> int:
-    """Return the exit code for a coord error."""
+def exit_code(error: CoordError | CommandError) -> int:
+    """Return the exit code for an error."""
+    if isinstance(error, CommandError):
+        return error.code
     if isinstance(error, ConfigurationError | UnstorableValue):
         return USAGE
     if isinstance(error, Unavailable) and not isinstance(error, AuthenticationError):

@@ -18,6 +18,7 @@ from coord._backends.control.lock_listing import list_locks, list_sessions
 from coord._backends.control.protocol import ConnectionClosed
 from coord._backends.control.requests import ControlOperation, ControlRequest
 from coord._backends.control.state_export import report_hashes, snapshot_state
+from coord._client.remote.engine import Remote
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
 from coord._features.calls.config_writes import outcome
@@ -33,7 +34,7 @@ from coord._features.jobs.invocation import count
 from coord._features.jobs.rules import Period, Put, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
-from coord._member.replica import Replica, member_of
+from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._version import __version__
 from coord.errors import Conflict, Unavailable
@@ -82,10 +83,13 @@ def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
     return status_fields(overview_of(request.node.health(), timeout))
 
 
-@_operation("settings", needs=MemberView)
+@_operation("settings")
 def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
     """Return the node's settings (excluding secrets), its release, and the members' supported protocol versions."""
-    replica = member_of(request.caller.running_loop())
+    engine = request.caller.running_loop().engine
+    if not isinstance(replica := engine, Replica):
+        moved_to = engine.connection.moved_to if isinstance(engine, Remote) else None
+        return {"protocol": engine.protocol_version, "moved_to": moved_to}
     membership, options = replica.core.membership, asdict(request.node.options)
     later = {name: options.pop(name) for name in _LATER_OPTIONS}
     return {

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from cli.harness import Process, error_line, output, parsed, run, run_forked
-from coord.cli import remote
+from coord.cli import in_process
 from support.ports import free_addresses
 
 
@@ -66,7 +66,7 @@ def test_member_only_commands_and_unreachable_endpoints_are_errors(
     at = ("--endpoints", address, "--group", "orders")
     assert "Run this command on a member's machine, with --data-dir" in error_line(2, "session", "ls", *at)
     assert "--endpoints cannot be combined with --data-dir" in error_line(2, "get", "k", *at, "-d", str(workdir))
-    monkeypatch.setattr(remote, "_START_SECONDS_MIN", 0.5)
+    monkeypatch.setattr(in_process, "_START_SECONDS_MIN", 0.5)
     absent = next(free_addresses())
     assert absent in error_line(3, "get", "k", "--endpoints", absent, "--timeout", "0")
 

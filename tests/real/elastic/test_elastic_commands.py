@@ -16,7 +16,7 @@ from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, caller_of
 from coord._member import leader_tasks
 from coord._platform import logs
-from coord.cli.remote import InProcessConnection, attach
+from coord.cli.in_process import InProcessConnection, start_client
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -34,15 +34,15 @@ def test_attaching_does_not_wait_for_a_session(tmp_path, monkeypatch, voters, tt
     with start(tmp_path, address, voters=voters) as worker:
         worker.config["key"] = 1
         monkeypatch.setattr(Caller, "await_session", lambda *_: pytest.fail("the command waited for a session"))
-        with attach(Settings(endpoints=address), None) as attached:
-            assert caller_of(attached.client).options.session_ttl == ttl
+        with InProcessConnection.owning(start_client(Settings(endpoints=address), None)) as attached:
+            assert caller_of(attached.node).options.session_ttl == ttl
 
 
 def test_a_command_does_not_warn_about_the_ttl_that_it_replaces(tmp_path, monkeypatch, caplog):
     close = InProcessConnection.close
 
     def close_after_refusal(attached: InProcessConnection) -> None:
-        session = caller_of(attached.client).running_loop().engine.own
+        session = caller_of(attached.node).running_loop().engine.own
         until(lambda: session.refusal or session.is_open, "the reply to the request for a session")
         close(attached)
 
@@ -50,7 +50,7 @@ def test_a_command_does_not_warn_about_the_ttl_that_it_replaces(tmp_path, monkey
     address = next(free_addresses())
     with start(tmp_path, address, voters=3) as worker:
         worker.config["key"] = 1
-        attach(Settings(endpoints=address), None).close()
+        InProcessConnection.owning(start_client(Settings(endpoints=address), None)).close()
     logs.flush(MAX_WAIT)
     assert "cannot open a session" not in caplog.text
 

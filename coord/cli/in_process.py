@@ -1,29 +1,34 @@
-"""Runs commands against a remote group. This process connects as a client and executes the operations itself."""
+"""Runs a command's operations in its own process, on a client of the group or on the files of a stopped member."""
 
 from __future__ import annotations
 
 import random
-import shutil
-import tempfile
+import socket
+import threading
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import suppress
 
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.control.client import ControlClient
-from coord._backends.control.listener import Listener, address_in
-from coord._backends.control.server import ControlServer
+from coord._backends.control.held_locks import CommandHolds
+from coord._backends.control.protocol import BadControlFrame, ConnectionClosed, FrameReader
+from coord._backends.control.requests import ControlRequest
+from coord._backends.control.server import answer_next
 from coord._backends.settings import Settings
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
-from coord._features.coordinator import backend_of, set_backend
+from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._platform.sockets import socket_pair
+from coord._platform.threads import join
 from coord.client import Client
-from coord.errors import ConfigurationError
 from coord.options import Options
 
-#: Seconds allowed for finding a member, and for finishing in-flight requests on exit.
-_START_SECONDS, _END_SECONDS = 10.0, 1.0
+#: Seconds allowed for finding a member.
+_START_SECONDS = 10.0
+#: Seconds allowed for finishing a request that is in flight when its connection closes.
+_END_SECONDS = 1.0
 #: Connecting gets this many seconds even if `--timeout` is shorter, so that `--timeout 0` can try once.
 _START_SECONDS_MIN = 2.0
 
@@ -38,19 +43,12 @@ class _CommandBackend(ClientBackend):
         return remote
 
 
-def attach(settings: Settings, timeout: float | None) -> InProcessConnection:
-    """Like `start_client`, but return a control connection to the client."""
-    if settings.is_etcd:
-        raise ConfigurationError("This command needs a coord group. Only `coord job` accepts an etcd address.")
-    return InProcessConnection(start_client(settings, timeout))
-
-
 def start_client(settings: Settings, timeout: float | None) -> Client:
     """Connect to the endpoints in `settings`. Raises the errors of `Client.start`.
 
     `timeout` is the command's `--timeout`, or None if it has none.
     """
-    is_store = settings.is_etcd or settings.is_postgres
+    is_store = settings.store is not None
     # etcd and PostgreSQL reject keys. Those in the environment are for groups with members.
     keys = None if is_store and (not settings.key or "key" in settings.sources) else settings.load_keys()
     name = process_name(settings.name)
@@ -92,28 +90,41 @@ def _options_within(ttl_max: int) -> Options:
 
 
 class InProcessConnection(ControlClient):
-    """A control connection to an in-process client of the group. Closing the connection stops the client."""
+    """A control connection that a thread of this process serves. It needs no socket file."""
 
-    def __init__(self, client: Client) -> None:
-        """Take ownership of `client`, which must be running."""
-        self.client = client
-        with ExitStack() as stack:
-            stack.callback(client.stop)
-            directory = tempfile.mkdtemp(prefix="coord-")
-            stack.callback(shutil.rmtree, directory, ignore_errors=True)
-            server = ControlServer(client, Listener(address_in(directory)))
-            stack.callback(server.close, _END_SECONDS)
-            super().__init__(server.address)
-            self._end = stack.pop_all()
+    peer = "the group"
+
+    def __init__(self, node: Coordinator, holds: CommandHolds | None = None) -> None:
+        self.node = node
+        self._owns_node = False
+        self._holds = holds or CommandHolds(caller_of(node), None)
+        self._reader = FrameReader()
+        self._socket, theirs = socket_pair()
+        self._thread = threading.Thread(target=self._serve, args=(theirs,), name="coord-control-request", daemon=True)
+        self._thread.start()
+
+    @classmethod
+    def owning(cls, client: Client) -> InProcessConnection:
+        """Return a connection that stops the running `client` when it is closed."""
+        connection = cls(client)
+        connection._owns_node = True
+        return connection
+
+    def another(self) -> InProcessConnection:
+        return InProcessConnection(self.node, self._holds)
+
+    def _serve(self, connection: socket.socket) -> None:
+        request = ControlRequest(self.node, caller_of(self.node), self._holds, None, False, dict, connection)
+        with connection, suppress(ConnectionClosed, BadControlFrame, OSError):
+            while True:
+                answer_next(request)
 
     def answer_delay(self) -> float:
-        loop = caller_of(self.client).running_loop()
+        loop = caller_of(self.node).running_loop()
         return max(0.0, loop.engine.requests.doubtful_until - loop.clock())
-
-    def moved_to(self, timeout: float) -> str | None:
-        engine = caller_of(self.client).running_loop().engine
-        return engine.connection.moved_to if isinstance(engine, Remote) else None
 
     def close(self) -> None:
         super().close()
-        self._end.close()
+        join(self._thread, _END_SECONDS)
+        if self._owns_node:
+            self.node.stop()

@@ -1,0 +1,142 @@
+"""Formats the replies that `coord status` prints: the problems, the members and the elections."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from coord._features.dashboard.problems import duration_text, status_fields
+from coord._features.jobs.records import timestamp
+from coord.cli.output import BOLD, GREEN, RED, YELLOW, printable, style, table
+
+_HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")
+_NUMBERS = frozenset(("TERM", "MATCH", "LAG", "APPLIED"))
+#: Shown for values that the queried node cannot know.
+UNKNOWN = "-"
+_ELECTION_HEADER = "ELECTION", "LEADER", "CANDIDATES", "LAST FAILURE"
+_CANDIDATES_MAX = 3
+
+
+Reply = dict[str, Any]
+
+
+def rank(reply: Reply) -> tuple[int, bool]:
+    # The node with the highest term knows the newest leader, and the leader knows most about the other members.
+    return reply["term"], reply["role"] == "leader"
+
+
+def member_lines(replies: Sequence[Reply]) -> list[str]:
+    waiting = [printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")]
+    if all(reply.get("spare") for reply in replies):
+        return waiting
+    best = max(replies, key=rank)
+    quorum = "quorum yes" if best["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
+    own = {reply["name"]: reply for reply in replies}
+    rows = [_row(member, best, own.get(member["name"])) for member in best["members"]]
+    return [
+        *problem_lines(best),
+        f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
+        *table(_HEADER, rows, _NUMBERS, _colour_of),
+        *waiting,
+        *election_lines(best),
+    ]
+
+
+def _colour_of(row: Sequence[str]) -> str:
+    _, role, _, alive, *_ = row
+    return RED if alive == "NO" else {"leader": f"{BOLD};{GREEN}", "candidate": YELLOW}.get(role, "")
+
+
+def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]:
+    """Return the table row for one member.
+
+    The row combines the queried node's view (`seen_by`) with the member's own reply, if there is one.
+    """
+    name = member["name"]
+    leads = seen_by["role"] == "leader"
+    role = UNKNOWN
+    if own is not None:
+        role = own["role"]
+    elif name == seen_by["leader"]:
+        role = "leader"
+    elif seen_by["leader"] is not None:
+        role = "follower" if member["voter"] else "learner"
+    knows_liveness = leads or own is not None or name == seen_by["leader"]
+    alive = "yes" if member["alive"] or own is not None else "NO"
+    return [
+        name,
+        role,
+        UNKNOWN if own is None else str(own["term"]),
+        alive if knows_liveness else UNKNOWN,
+        str(member["match_index"]) if leads else UNKNOWN,
+        str(member["lag"]) if leads else UNKNOWN,
+        UNKNOWN if own is None else str(own["applied_index"]),
+        UNKNOWN if own is None else own["state_hash"],
+        member["address"] or UNKNOWN,
+    ]
+
+
+def for_json(reply: Reply) -> Reply:
+    """Prepare a status for JSON output. Values that are infinite or unknown to the node become null."""
+    rows = []
+    for member in reply["members"]:
+        hidden: tuple[str, ...] = ()
+        if reply["role"] != "leader":
+            hidden = ("match_index", "lag")
+            if member["name"] not in (reply["name"], reply["leader"]):
+                hidden += ("alive", "last_contact")
+        rows.append(
+            {
+                key: None if key in hidden or (isinstance(value, float) and math.isinf(value)) else value
+                for key, value in member.items()
+            }
+        )
+    shown = {key: value for key, value in reply.items() if key != "operations"}
+    return {**shown, "members": rows}
+
+
+def etcd_lines(replies: Sequence[Reply]) -> list[str]:
+    (reply,) = replies
+    headline = printable(f"group {reply['group']}  in etcd  revision {reply['applied_index']}")
+    return [*problem_lines(reply), headline, *election_lines(reply)]
+
+
+def etcd_json(reply: Reply) -> Reply:
+    return {"group": reply["group"], "backend": "etcd", "revision": reply["applied_index"], **status_fields(reply)}
+
+
+def problem_lines(status: Mapping[str, Any]) -> list[str]:
+    """Return one line for each problem in `status`, followed by an empty line. Return no lines if there is none."""
+    problems = status.get("problems", ())
+    lines = [
+        style(printable(f"{one['kind']}: {one['name']}: {one['text']}"), YELLOW if one["kind"] == "paused" else RED)
+        for one in problems
+    ]
+    if (unlisted := status.get("problem_count", 0) - len(problems)) > 0:
+        lines.append(f"and {unlisted} more; `coord job ls` lists every job")
+    return [*lines, ""] if lines else []
+
+
+def election_lines(status: Mapping[str, Any]) -> list[str]:
+    """Return an empty line and the table. Return no lines if there is no election, or an older member omits them."""
+    failures = {one["election"]: one for one in status.get("failures", ())}
+    rows = [_election_row(election, failures.get(election["name"])) for election in status.get("elections", ())]
+    if not rows:
+        return []
+    lines = ["", *table(_ELECTION_HEADER, rows)]
+    if unlisted := status["election_count"] - len(rows):
+        lines.append(f"and {unlisted} more")
+    return lines
+
+
+def _election_row(election: Mapping[str, Any], failure: Mapping[str, Any] | None) -> list[str]:
+    leader = ", ".join(hold["owner"] for hold in election["holders"])
+    retrying = [f"{one['owner']} (retry delay)" for one in failure["retrying"]] if failure else []
+    candidates = ([waiter["owner"] for waiter in election["queue"]] + retrying)[:_CANDIDATES_MAX]
+    if unlisted := election["queue_count"] + len(retrying) - len(candidates):
+        candidates.append(f"and {unlisted} more")
+    last = "-"
+    if failure is not None:
+        last = f"{duration_text(max(0.0, timestamp() - failure['at']))} ago in {failure['by']}: {failure['error']}"
+    return [election["name"], leader or "none", ", ".join(candidates) or "-", last]

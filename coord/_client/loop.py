@@ -14,7 +14,6 @@ import heapq
 import itertools
 import math
 import random
-import sys
 import threading
 import time
 from collections import deque
@@ -34,6 +33,7 @@ from coord._platform.forks import ForkGuard
 from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
 from coord._platform.green_threads import refuse_eventlet
 from coord._platform.lazy_future import future_class
+from coord._platform.modules import imported
 from coord._platform.threads import (
     Bell,
     Dispatcher,
@@ -419,7 +419,7 @@ class Loop:
         """Return whether the current thread belongs to this loop or runs an asyncio event loop."""
         if is_awaited() or threading.current_thread() is self.dispatcher.thread:
             return True
-        asyncio = sys.modules.get("asyncio")
+        asyncio = imported("asyncio")
         try:
             return asyncio is not None and asyncio.get_running_loop() is not None
         except RuntimeError:

@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import Any
 
 from coord._platform.clock import clock
+from coord._platform.modules import imported
 
 #: Seconds to wait for busy executors. After that, their tasks count as threads of the application.
 _BUSY_SECONDS = 3.0
@@ -34,7 +35,7 @@ def before_executors_close(hook: Callable[[], None]) -> None:
 
 def preload_process_pools() -> None:
     """Import process pools, which is impossible during the exit, unless that would reorder the exit handlers."""
-    if "multiprocessing.util" in sys.modules and not has_process_pools():
+    if imported("multiprocessing.util") and not has_process_pools():
         with suppress(ImportError, RuntimeError):  # this Python has none, or the exit has already started
             import concurrent.futures.process  # noqa: F401
 
@@ -58,7 +59,7 @@ def at_multiprocessing_exit(hook: Callable[[], None], priority: int) -> bool:
 
 def has_children() -> bool:
     """Return whether the exit of `multiprocessing` will wait for a child process."""
-    if (multiprocessing := sys.modules.get("multiprocessing")) is None:
+    if (multiprocessing := imported("multiprocessing")) is None:
         return False
     try:
         alive = [child for child in multiprocessing.active_children() if child.is_alive()]

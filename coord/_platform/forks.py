@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from coord._platform import gil, green_threads, uwsgi
+from coord._platform.modules import imported
 
 T = TypeVar("T")
 
@@ -182,7 +183,7 @@ def call_later(seconds: float, function: Callable[[], object]) -> None:
 
 def is_multiprocessing_child() -> bool:
     """Return whether `multiprocessing` has started this process. Celery's pool does not use that module."""
-    process = sys.modules.get("multiprocessing.process")
+    process = imported("multiprocessing.process")
     parent = None if process is None else process.parent_process()
     # Only a fork inherits `parent`. On Windows, the direct parent may be the launcher of a virtual environment.
     return parent is not None and (sys.platform == "win32" or parent.pid == os.getppid())

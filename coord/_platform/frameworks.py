@@ -11,11 +11,11 @@ import os
 import signal
 import sys
 from contextlib import suppress
-from inspect import getattr_static
 from typing import Literal, NamedTuple
 
 from coord._platform import gunicorn, uwsgi
 from coord._platform.instances import instances
+from coord._platform.modules import imported
 from coord._platform.platforms import program_name
 
 #: The modules whose processes run tasks for their parent.
@@ -63,8 +63,8 @@ class Role(NamedTuple):
 def role() -> Role | None:
     """Return the role of this process, or None if it may be a long-lived worker. Not safe in a fork hook."""
     for detect in (master, _task_child, _django_role, _flask_role):
-        # A framework may have changed, or another thread may be in the middle of importing it.
-        with suppress(AttributeError, LookupError, TypeError):
+        # A framework may have changed, and a failed guess must not stop the loop's thread.
+        with suppress(Exception):
             if (found := detect()) is not None:
                 return found
     return None
@@ -106,10 +106,10 @@ def master() -> Role | None:
 
 def _task_child() -> Role | None:
     for name in ("multiprocessing.process", "billiard.process"):
-        if (process := sys.modules.get(name)) is not None and _target_module(process.current_process()) in _POOLS:
+        if (process := imported(name)) is not None and _target_module(process.current_process()) in _POOLS:
             return Role("child", "it is a pool process")
     # A spawned child learns what it is for only after it has imported the main module. A fork server never does.
-    if (process := sys.modules.get("multiprocessing.process")) is not None and process.parent_process() is None:
+    if (process := imported("multiprocessing.process")) is not None and process.parent_process() is None:
         main = getattr(sys.modules.get("__main__"), "__name__", "")
         if main == "__mp_main__" or _is_importing_main(process.current_process()):
             return Role("supervisor", "multiprocessing has only imported the main module in it")
@@ -117,12 +117,6 @@ def _task_child() -> Role | None:
     if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in instances("rq.worker", "BaseWorker")):
         return Role("child", "it runs a single RQ job")
     return None
-
-
-def is_importing(module: object) -> bool:
-    """Return whether the module's code is still running. importlib has no public API for this."""
-    # Ordinary attribute access would load a lazy module.
-    return getattr(getattr_static(module, "__spec__", None), "_initializing", False)
 
 
 def _target_module(process: object) -> str:

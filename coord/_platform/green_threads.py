@@ -8,15 +8,15 @@ This module must not import gevent or eventlet, so that applications that do not
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 
+from coord._platform.modules import imported
 from coord.errors import ConfigurationError
 
 
 def is_gevent_patched() -> bool:
     """Return whether gevent has monkey-patched `threading`."""
-    gevent = sys.modules.get("gevent.monkey")
+    gevent = imported("gevent.monkey")
     return gevent is not None and bool(gevent.is_module_patched("threading"))
 
 
@@ -27,7 +27,7 @@ def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:
     Without the wrapper, any greenlets that it started would die with the other thread.
 
     gunicorn's gevent worker imports gevent before the fork, and applies the patches after it."""
-    gevent = sys.modules.get("gevent")
+    gevent = imported("gevent")
     if gevent is None or is_gevent_patched():
         return function
     hub = gevent.get_hub()
@@ -43,7 +43,7 @@ def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:
 
 def refuse_eventlet() -> None:
     """Raise ConfigurationError if eventlet has patched threads. eventlet is unmaintained and untested with coord."""
-    eventlet = sys.modules.get("eventlet.patcher")
+    eventlet = imported("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         raise ConfigurationError(
             "eventlet has monkey-patched the threads of this process, which coord does not support. Nothing was "

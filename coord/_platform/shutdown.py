@@ -25,6 +25,7 @@ from coord._platform import exit_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
+from coord._platform.modules import imported
 from coord._platform.signals import TERMINATION, die_of
 from coord.errors import ConfigurationError
 
@@ -157,10 +158,10 @@ def _hook_into_exit() -> None:
 def _hook_into_child_exit() -> None:
     """Cover the children of `multiprocessing` and Celery, which end with `os._exit` and so skip `atexit`."""
     # `is_multiprocessing_child` would miss an orphan, and the child of a fork server.
-    if (process := sys.modules.get("multiprocessing.process")) and process.parent_process():
+    if (process := imported("multiprocessing.process")) and process.parent_process():
         exit_threads.at_multiprocessing_exit(_on_main_ended, _BEFORE_FINALIZERS)
         exit_threads.at_multiprocessing_exit(_stop_after_threads, _AFTER_CHILDREN)
-    if signals := sys.modules.get("celery.signals"):
+    if signals := imported("celery.signals"):
         signals.worker_process_shutdown.connect(_stop_all, weak=False)
 
 

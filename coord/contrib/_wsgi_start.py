@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from coord._features.calls.caller import Caller
 from coord._features.calls.serving import Evidence
-from coord._platform import forks, frameworks, gunicorn, uwsgi
+from coord._platform import forks, frameworks, gunicorn, modules, uwsgi
 from coord.contrib._plugin import check_sigterm, serve_in_background
 
 #: Seconds between two checks of whether the server has loaded the application.
@@ -75,7 +75,7 @@ def serve_once_loaded(caller: Caller, fallback_seconds: float) -> None:
 
     fallback_seconds: the delay if neither an import nor the server shows when the application has been loaded.
     """
-    importing = [module for module in list(sys.modules.values()) if frameworks.is_importing(module)]
+    importing = [module for module in list(sys.modules.values()) if modules.is_importing(module)]
     if frameworks.has_loaded() is not None:
         seconds = 0.0
     elif importing:
@@ -93,7 +93,7 @@ def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
 
 
 def _wait_and_serve(caller: Caller, importing: list[Any], seconds: float) -> None:
-    while any(map(frameworks.is_importing, importing)) or frameworks.has_loaded() is False:
+    while any(map(modules.is_importing, importing)) or frameworks.has_loaded() is False:
         if caller.serving.evidence >= Evidence.REQUESTS:
             return
         time.sleep(_POLL_SECONDS)

@@ -23,8 +23,8 @@ LISTED = {
     "coord/_platform/frameworks.py": {
         "_target": "_target_module",
         "_inheriting": "_is_importing_main",
-        "_initializing": "is_importing",
     },
+    "coord/_platform/modules.py": {"_initializing": "is_importing"},
     f"{PARTICIPANTS}/asyncpg_driver.py": {"_con": "_without_proxy"},
     f"{PARTICIPANTS}/django.py": {"_from_testcase": "_is_from_test_case"},
     f"{PARTICIPANTS}/sqlalchemy.py": {

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord._platform import frameworks, gunicorn, instances, uwsgi
+from coord._platform import frameworks, gunicorn, instances, modules, uwsgi
 from coord.contrib import _wsgi_start, wsgi
 from frameworks.server import run
 from serving.test_rules import declare, script
@@ -102,7 +102,7 @@ def test_objects_without_their_attributes_are_tolerated(monkeypatch):
     monkeypatch.setenv("RQ_JOB_ID", "1")
     monkeypatch.setattr(frameworks, "instances", lambda module, name: [object()])
     assert frameworks.role() is None
-    assert not frameworks.is_importing(SimpleNamespace(__spec__=object()))
+    assert not modules.is_importing(SimpleNamespace(__spec__=object()))
     assert not frameworks._target_module(object()) and not frameworks._is_importing_main(object())
     monkeypatch.setattr(gunicorn, "is_host", lambda: True)
     monkeypatch.setattr(gunicorn, "instances", lambda module, name: [object()])

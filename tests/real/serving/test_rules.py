@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import importlib.machinery
 import sys
 import time
-import types
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -169,11 +167,47 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
     assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text
 
 
-def test_a_module_that_another_thread_is_importing_is_not_inspected(monkeypatch):
-    partial = types.ModuleType("multiprocessing.process")
-    partial.__spec__ = importlib.machinery.ModuleSpec(partial.__name__, None)
-    partial.__spec__._initializing = True
-    partial.current_process = partial.parent_process = lambda: partial._current_process  # not assigned yet
-    with monkeypatch.context() as patch:
-        patch.setitem(sys.modules, partial.__name__, partial)
-        assert frameworks.role() is None
+DURING_IMPORT = """
+import importlib, sys, types
+from coord._client.loop import Loop
+from coord._platform import exit_threads, forks, frameworks, green_threads, shutdown
+
+def inspect(frame, event, argument):
+    if frame.f_code.co_name != "<module>" or frame.f_globals.get("__name__") not in names:
+        return None
+    seen.add(frame.f_globals["__name__"])
+    assert frameworks.role() is None
+    assert frameworks._task_child() is None  # `role` hides its errors
+    assert not forks.is_multiprocessing_child()
+    assert not exit_threads.has_children()
+    assert not green_threads.is_gevent_patched()
+    assert not Loop.must_not_wait(types.SimpleNamespace(dispatcher=types.SimpleNamespace(thread=None)))
+    green_threads.on_this_hub(print)
+    shutdown._hook_into_child_exit()
+    return inspect
+
+seen = set()
+sys.settrace(inspect)
+for name in names:
+    importlib.import_module(name)
+print(*sorted(seen))
+"""
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "asyncio multiprocessing multiprocessing.process",
+        pytest.param("billiard.process celery.signals", marks=pytest.mark.slow),
+        pytest.param("gevent gevent.monkey", marks=pytest.mark.slow),
+    ],
+)
+def test_a_module_that_another_thread_is_importing_is_not_inspected(directory, names):
+    """Another thread may run at any line of an import. Flask's debugger imports multiprocessing after coord's start."""
+    pytest.importorskip(names.split()[-1])
+    assert script(directory, f"names = {names.split()}{DURING_IMPORT}").strip() == names
+
+
+def test_any_error_in_a_framework_only_hides_the_role(monkeypatch):
+    monkeypatch.setitem(sys.modules, "billiard.process", SimpleNamespace(current_process=lambda: 1 / 0))
+    assert frameworks.role() is None

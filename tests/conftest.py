@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import depth, leaks, skips, windows
+from support import depth, leaks, logged_errors, skips, windows
 from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
@@ -63,6 +63,7 @@ os.environ["COORD_SINGLE_MACHINE"] = "1"
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(logged_errors)
     config.pluginmanager.register(skips)
     config.pluginmanager.register(windows)
     leaks.register(config)

@@ -88,7 +88,7 @@ def reload_and_stop(server: Console, source: Path) -> None:
         server.press_ctrl_c()  # Wine does not deliver the Ctrl-C with which uvicorn stops its worker
     server.expect("ran the new job")
     # Werkzeug closes its socket while its own thread still waits on it, which is an error on Windows.
-    assert server.output.count("Traceback") == server.output.count("(serve_forever)")
+    assert server.output.count("Traceback") == server.output.count("(serve_forever)"), server.output
     server.press_ctrl_c()
     server.wait()
 

@@ -1,4 +1,4 @@
-"""Tests for `support.depth` and `support.skips`, which decide whether a test has to run."""
+"""Tests for the suite's pytest plugins, which decide whether a test has to run and explain its failure."""
 
 from __future__ import annotations
 
@@ -39,6 +39,14 @@ def test_a_missing_requirement_fails_in_ci(pytester, monkeypatch, value, outcome
     result = pytester.runpytest_subprocess("-p", "support.skips", "--continue-on-collection-errors")
     result.assert_outcomes(xfailed=1, **outcomes)
     assert bool(result.ret) == bool(value)
+
+
+def test_a_logged_traceback_is_shown():
+    frames = '  File "loop.py", line 1, in run\n    work()\n    ^^^^^^\n' * 40
+    traceback = f"Traceback (most recent call last):\n{frames}"
+    chain = f"{traceback}KeyError\n\nDuring handling of the above exception:\n\n{traceback}NameError: cause\n"
+    with pytest.raises(AssertionError, match=r"(?s)no traceback\s+it stopped\n.*work\(\)\s+NameError: cause$"):
+        assert "Traceback" not in f"started\nit stopped\n{chain}reloading\n"
 
 
 def collected(*options: str) -> list[str]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shlex
 import shutil
 import signal
@@ -293,4 +292,5 @@ def test_only_long_lived_workers_serve_and_their_work_finishes(directory, reques
         assert pids(server, "began", "held", "checked") <= all_workers
         assert events(server, "ended") == events(server, "began")
         assert not roles(server)
-        assert not re.search("No process serves|Traceback", server.log())
+        assert "Traceback" not in server.log()
+        assert "No process serves" not in server.log()

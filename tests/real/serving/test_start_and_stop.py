@@ -81,4 +81,5 @@ def test_the_work_runs_between_startup_and_shutdown(directory, name):
         until(lambda: ("elected" in steps() and row.warning in server.log()) or server.process.poll() is not None)
         server.stop(row.stop)
         assert steps() == row.steps, server.log()
-        assert [text for text in (NO_LIFESPAN, NO_SIGTERM, "Traceback") if text in server.log()] in ([], [row.warning])
+        assert "Traceback" not in server.log()
+        assert [text for text in (NO_LIFESPAN, NO_SIGTERM) if text in server.log()] in ([], [row.warning])

@@ -13,6 +13,8 @@ from coord.errors import ConfigurationError
 from coord.transports import address
 from coord.transports.address import IPC_PATH_BYTES_MAX
 
+#: The socket at which the member serves the other processes of its host.
+ATTACH = "attach.sock"
 #: The per-user directory. Its path is fixed, so that all of the user's processes find it in any environment.
 _USER_DIRECTORY = "/tmp/coord-{uid}"
 #: A socket may have a lock file next to it, whose name is this many bytes longer.

@@ -57,13 +57,11 @@ from coord.metrics.shared import Publisher, SharedSource
 from coord.transports.address import parse_peer
 from coord.transports.base import Transport
 from coord.transports.ipc import is_listening
-from coord.transports.socket_paths import socket_path
+from coord.transports.socket_paths import ATTACH, socket_path
 from coord.transports.zeromq import ZeroMQTransport
 
 _log = Log("coord.host")
 
-#: The socket at which the member serves the other processes of its host.
-ATTACH = "attach.sock"
 
 #: Seconds between lock attempts while the member is unresponsive: the initial delay, the maximum, and the maximum after
 #: `_STOPPED_SECONDS`, when the member's process must be paused (SIGSTOP) rather than dead.

@@ -28,6 +28,8 @@ MOVED = {
     "api.schedule_timer": "_features.jobs.timer",
     "backup": "_backends.backup",
     "calls": "_features.calls",
+    "cli.control": "cli.flags",
+    "cli.remote": "cli.in_process",
     "control": "_backends.control",
     "engine": "_client",
     "etcd": "_backends.etcd",

@@ -21,7 +21,7 @@ _GROUPS = {
 }
 COMMANDS = tuple(" ".join(_GROUPS.values()).split())
 #: These commands may run a member, which must survive the replacement of the package.
-_RUN_A_MEMBER = ("demo", "node", "once", "bench", "move", "worker")
+_RUN_A_MEMBER = ("demo", "node", "bench", "worker")
 
 
 class _MainParser(Parser):

@@ -6,12 +6,13 @@ import argparse
 import sys
 from typing import Any
 
+from coord._backends.control.client import LIST_SECONDS
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
 from coord._platform.strings import decode
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.json_values import from_json
-from coord.cli.output import complain, print_json, print_value, printable, show_value
+from coord.cli.output import complain, print_json, print_value, printable, report, show_value
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -92,11 +93,7 @@ def put(args: argparse.Namespace) -> int:
     value = value_of(args)
     with selected(args).connect() as client:
         revision = client.call("put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl)
-    if args.output == "json":
-        print_json({"key": args.key, "revision": revision})
-    else:
-        print(revision)
-    return OK
+    return report(args, {"key": args.key, "revision": revision}, [str(revision)])
 
 
 def value_of(args: argparse.Namespace) -> Any:
@@ -147,23 +144,10 @@ def delete(args: argparse.Namespace) -> int:
 def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         if args.values:
-            return _show_items(dict(client.stream("items", reply_timeout=60.0, prefix=args.prefix)), args.output)
-        keys = [key for page in client.stream("ls", reply_timeout=60.0, prefix=args.prefix) for key in page]
-    if args.output == "json":
-        print_json(keys)
-    else:
-        for key in keys:
-            print(printable(key))
-    return OK
-
-
-def _show_items(items: dict[str, Any], output: str) -> int:
-    if output == "json":
-        print_json(items)
-    else:
-        for key, value in items.items():
-            print(f"{printable(key)} = {show_value(value)}")
-    return OK
+            items = dict(client.stream("items", reply_timeout=LIST_SECONDS, prefix=args.prefix))
+            return report(args, items, (f"{printable(key)} = {show_value(value)}" for key, value in items.items()))
+        keys = client.rows("ls", prefix=args.prefix)
+    return report(args, keys, map(printable, keys))
 
 
 def watch(args: argparse.Namespace) -> int:

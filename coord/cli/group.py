@@ -6,9 +6,9 @@ import argparse
 from typing import Any
 
 from coord._backends.control.client import ControlClient
-from coord._backends.control.errors import NO_QUORUM, OK, USAGE, CommandError
+from coord._backends.control.errors import NO_QUORUM, USAGE, CommandError
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import local_time, print_json, table
+from coord.cli.output import local_time, report, table
 from coord.cli.selection import selected
 from coord.cli.status_output import UNKNOWN, for_json
 from coord.cli.subparsers import Subparsers
@@ -56,16 +56,11 @@ def _group_status(client: ControlClient) -> dict[str, Any]:
 def members(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         reply = _group_status(client)
-    if args.output == "json":
-        print_json(for_json(reply)["members"])
-        return OK
     rows = [
         [member["name"], "yes" if member["voter"] else "no", member["address"] or UNKNOWN]
         for member in reply["members"]
     ]
-    for line in table(("NAME", "VOTES", "ADDRESS"), rows):
-        print(line)
-    return OK
+    return report(args, for_json(reply)["members"], table(("NAME", "VOTES", "ADDRESS"), rows))
 
 
 def leader(args: argparse.Namespace) -> int:
@@ -78,26 +73,17 @@ def leader(args: argparse.Namespace) -> int:
             "See coord status.",
             NO_QUORUM,
         )
-    if args.output == "json":
-        print_json({"leader": name, "term": reply["term"]})
-    else:
-        print(name)
-    return OK
+    return report(args, {"leader": name, "term": reply["term"]}, [name])
 
 
 def history(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         changes = client.call("history")
-    if args.output == "json":
-        print_json(changes)
-        return OK
     rows = [
         [_moment(change["at"]), str(change["term"]), change["leader"], change["reason"] or UNKNOWN]
         for change in changes
     ]
-    for line in table(("SINCE", "TERM", "LEADER", "WHY"), rows, frozenset(("TERM",))):
-        print(line)
-    return OK
+    return report(args, changes, table(("SINCE", "TERM", "LEADER", "WHY"), rows, frozenset(("TERM",))))
 
 
 def _moment(at: float | None) -> str:
@@ -107,8 +93,4 @@ def _moment(at: float | None) -> str:
 def transfer(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         name = client.call("transfer", args.timeout, to=args.to)
-    if args.output == "json":
-        print_json({"leader": name})
-    else:
-        print(f"{name} is the leader" if name else "leadership was transferred")
-    return OK
+    return report(args, {"leader": name}, [f"{name} is the leader" if name else "leadership was transferred"])

@@ -63,30 +63,19 @@ def start_client(settings: Settings, timeout: float | None) -> Client:
         backend.is_watched = False
         return client
 
+    return start_within_limit(make, timeout, Options().session_ttl)
+
+
+def start_within_limit(make: Callable[[Options], Client], timeout: float | None, session_ttl: float) -> Client:
+    """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client."""
     seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
-    return make(Options()).start(seconds) if is_store else start_within_limit(make, seconds)
-
-
-def start_within_limit(make: Callable[[Options], Client], timeout: float, ttl_max: int = 0) -> Client:
-    """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client.
-
-    `timeout` is in seconds, for each start. `ttl_max` is the group's limit in nanoseconds, if it is already known.
-    """
-    options = _options_within(ttl_max)
-    client = make(options).start(timeout)
-    remote = caller_of(client).running_loop().engine
-    assert isinstance(remote, Remote)
-    allowed = _options_within(remote.connection.settings.get("ttl_max", 0))
-    if options.session_ttl <= allowed.session_ttl:
+    client = make(Options(session_ttl=session_ttl)).start(seconds)
+    engine = caller_of(client).running_loop().engine
+    limit = engine.connection.settings.get("ttl_max", 0) / NANOSECONDS if isinstance(engine, Remote) else 0
+    if not 0 < limit < session_ttl:
         return client
     client.stop()
-    return make(allowed).start(timeout)
-
-
-def _options_within(ttl_max: int) -> Options:
-    """Return the default options, with `session_ttl` capped at `ttl_max` nanoseconds. 0 means no limit."""
-    defaults = Options()
-    return Options(session_ttl=min(defaults.session_ttl, ttl_max / NANOSECONDS)) if ttl_max else defaults
+    return make(Options(session_ttl=limit)).start(seconds)
 
 
 class InProcessConnection(ControlClient):

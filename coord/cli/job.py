@@ -27,7 +27,7 @@ from coord._platform.users import current_user
 from coord.cli import job_output
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ControlStore
-from coord.cli.output import print_json
+from coord.cli.output import report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -98,11 +98,7 @@ def _perform(action: _Action, args: argparse.Namespace) -> int:
 
 
 def _report(args: argparse.Namespace, result: object, *lines: str) -> int:
-    if args.output == "json":
-        print_json(result)
-    else:
-        print("\n".join(map(printable, lines)))
-    return OK
+    return report(args, result, map(printable, lines))
 
 
 def _operator() -> str:
@@ -115,11 +111,7 @@ def _operator() -> str:
 
 def _ls(store: JobStore, args: argparse.Namespace) -> int:
     jobs = list_jobs(store)
-    if args.output == "json":
-        print_json([job_output.as_json(name, job, 1) for name, job in jobs.items()])
-    else:
-        print("\n".join(job_output.job_table(jobs)))
-    return OK
+    return report(args, [job_output.as_json(name, job, 1) for name, job in jobs.items()], job_output.job_table(jobs))
 
 
 def _show(store: JobStore, args: argparse.Namespace) -> int:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
-from coord._backends.control.client import ControlClient
+from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.wire.job_state import JobHolder
@@ -20,8 +20,8 @@ from coord._platform.clock import clock
 from coord.cli.output import complain
 from coord.errors import Conflict, CoordError
 
-#: The timeout of one request, and of a listing.
-ANSWER_SECONDS, _LIST_SECONDS = 10.0, 60.0
+#: The timeout of one request.
+ANSWER_SECONDS = 10.0
 _CONFLICT = "another writer is modifying or owns the job's keys under coord/once"
 
 
@@ -145,4 +145,4 @@ class ControlStore:
 
     def _list(self, operation: str, prefix: str) -> list[Any]:
         with self._connect() as client:
-            return list(client.stream(operation, reply_timeout=_LIST_SECONDS, prefix=prefix))
+            return list(client.stream(operation, reply_timeout=LIST_SECONDS, prefix=prefix))

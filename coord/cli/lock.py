@@ -13,7 +13,7 @@ from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.init import fork_if_pid_1
-from coord.cli.output import complain, print_json, printable, table
+from coord.cli.output import complain, print_json, printable, report, table
 from coord.cli.selection import selected
 from coord.cli.session import SESSION_END_HELP, end_all, sessions
 from coord.cli.subparsers import Subparsers
@@ -87,7 +87,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def release(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
-        locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.name) for lock in page]
+        locks = client.rows("locks", prefix=args.name)
         holders = [holder for lock in locks if lock["name"] == args.name for holder in lock["holders"]]
         if not holders:
             raise CommandError(f"Lock {args.name!r} is not held. `coord lock ls` lists the locks.", FAILED)
@@ -113,16 +113,11 @@ def _revoke_all(args: argparse.Namespace, client: ControlClient, holders: list[d
 
 def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
-        locks = [lock for page in client.stream("locks", reply_timeout=60.0, prefix=args.prefix) for lock in page]
-    if args.output == "json":
-        print_json(locks)
-        return OK
+        locks = client.rows("locks", prefix=args.prefix)
     rows = [row for lock in locks for row in _rows(lock)]
     numbers = frozenset(("PERMITS", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED"))
     header = ("NAME", "MODE", "PERMITS", "OWNER", "TOKEN", "SLOT", "HELD", "WAITING", "DELAYED")
-    for line in table(header, rows, numbers):
-        print(line)
-    return OK
+    return report(args, locks, table(header, rows, numbers))
 
 
 def _rows(lock: dict[str, Any]) -> list[list[str]]:
@@ -156,7 +151,7 @@ def run(args: argparse.Namespace) -> int:
 
     with Signals() as signals, ExitStack() as stack:
         with signals.interrupting():
-            client = stack.enter_context(selected(args).connect())
+            client = stack.enter_context(selected(args).connect_for_program())
         request_hold(
             client,
             "lock",

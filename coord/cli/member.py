@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from coord._backends.control.errors import OK
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import print_json
+from coord.cli.output import report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -70,8 +69,4 @@ def member(args: argparse.Namespace) -> int:
             learner=getattr(args, "learner", False),
             force=getattr(args, "force", False),
         )
-    if args.output == "json":
-        print_json({"change": args.change, "name": args.name})
-    else:
-        print(f"{args.change} {args.name}: done")
-    return OK
+    return report(args, {"change": args.change, "name": args.name}, [f"{args.change} {args.name}: done"])

@@ -11,13 +11,10 @@ destination. After the handover, the claim arbitrates.
 from __future__ import annotations
 
 import argparse
-import os
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from functools import partial
+from contextlib import AbstractContextManager, closing, nullcontext
 
-from coord._backends.control.errors import OK, TIMEOUT, USAGE, CommandError, exit_code
+from coord._backends.control.errors import TIMEOUT, USAGE, CommandError, exit_code
 from coord._backends.extras import loading
 from coord._backends.settings import merge
 from coord._backends.stores import is_postgres_url
@@ -26,11 +23,10 @@ from coord._consensus.machine.move import MoveProgress
 from coord._consensus.storage.directory import is_locked
 from coord._platform.clock import clock
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
-from coord.cli.in_process import start_within_limit
 from coord.cli.move_target import NamespaceClaim, Target
-from coord.cli.output import complain, print_json, printable
+from coord.cli.output import complain, printable, report
 from coord.cli.selection import selected
-from coord.cli.standby import require_single, standby_worker
+from coord.cli.standby import start_stopped
 from coord.cli.stopped import read_directory
 from coord.cli.subparsers import Subparsers
 from coord.errors import CoordError
@@ -72,28 +68,16 @@ def run(args: argparse.Namespace) -> int:
             mover.undo()
         else:
             to = mover.move()
-    if args.output == "json":
-        print_json({"group": mover.group, "to": to})
-    else:
-        print(f"group {mover.group!r} " + (f"has moved to {printable(to)}" if to else "is open"))
-    return OK
+    state = f"has moved to {printable(to)}" if to else "is open"
+    return report(args, {"group": mover.group, "to": to}, [f"group {mover.group!r} {state}"])
 
 
-@contextmanager
-def _running_member(args: argparse.Namespace) -> Iterator[None]:
+def _running_member(args: argparse.Namespace) -> AbstractContextManager[object]:
     """Run the group's only member in this process if the application is stopped."""
     path = selected(args).data_dir
     if path is None or is_locked(path) or (stored := read_directory(path)) is None:
-        yield
-        return
-    require_single(stored)
-    member = stored.coordinator
-    create = partial(standby_worker, os.path.realpath(path), member.name, member.group)
-    worker = start_within_limit(create, args.timeout, member.machine.locks.gate.ttl_max)
-    try:
-        yield
-    finally:
-        worker.stop()
+        return nullcontext()
+    return start_stopped(stored, args.timeout)
 
 
 class _Mover:

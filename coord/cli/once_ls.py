@@ -9,14 +9,14 @@ import argparse
 from typing import Any
 
 from coord._backends.control.client import Unreachable
-from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.wire.job_state import JobHolder, job_state
 from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.timetable import SCHEDULES, period_key
 from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
 from coord.cli.job_store import ControlStore
-from coord.cli.output import complain, local_time, print_json, table, zoned_time
+from coord.cli.output import complain, local_time, report, table, zoned_time
 from coord.cli.selection import selected
 
 #: Record fields that only `coord job` reports.
@@ -45,17 +45,12 @@ def ls(args: argparse.Namespace) -> int:
                 runs.append((path, run.summary._replace(state=state), record))
         schedules = {one.name: one for one in _read_schedules(store, args.name, jobs)}
     listed = [(run, record) for _, run, record in sorted(runs, key=lambda row: row[0])]
-    if args.output == "json":
-        print_json(_entries(listed, schedules))
-        return OK
     header = ("NAME", "KEY", "STATE", "TRIES", "BY", "BEGAN", "TOOK", "ERROR")
     lines = table(header, [_run_row(run) for run, _ in listed], frozenset(("TRIES", "TOOK")))
     if schedules:
         rows = [_schedule_row(one) for one in schedules.values()]
         lines += ["", *table(("SCHEDULE", "WHEN", "TZ", "NEXT", "OVERDUE"), rows)]
-    for line in lines:
-        print(line)
-    return OK
+    return report(args, _entries(listed, schedules), lines)
 
 
 def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import codecs
 import math
 import os
@@ -10,10 +11,11 @@ import shutil
 import sys
 import time
 import unicodedata
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timezone
 from typing import Any, TextIO
 
+from coord._backends.control.errors import OK
 from coord._platform.strings import printable as printable
 from coord._platform.strings import printable_lines
 from coord._platform.terminals import DUMB, terminal_type
@@ -43,6 +45,16 @@ def print_json(value: object) -> None:
     """Print one line of JSON; see `coord.cli.json_values`."""
     # JSON is UTF-8. With any other encoding of stdout, only ASCII is read back correctly.
     print(to_json(value, ascii_only=codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8"), flush=True)
+
+
+def report(args: argparse.Namespace, result: object, lines: Iterable[str]) -> int:
+    """Print `result` for `-o json`, and otherwise `lines`, which must already be escaped. Return the exit code."""
+    if args.output == "json":
+        print_json(result)
+    else:
+        for line in lines:
+            print(line)
+    return OK
 
 
 def print_value(value: object) -> None:

@@ -7,7 +7,7 @@ import argparse
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.config import print_entry, value_of
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import print_json, printable
+from coord.cli.output import print_json, printable, report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -57,14 +57,8 @@ def put(args: argparse.Namespace) -> int:
 def ls(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         arguments = {"prefix": args.prefix, "decisions": args.decisions, "timeout": args.timeout}
-        names = [
-            name for page in client.stream("registers", reply_timeout=args.timeout + 5.0, **arguments) for name in page
-        ]
-    if args.output == "json":
-        print_json(names)
-    elif names:
-        print("\n".join(map(printable, names)))
-    return OK
+        names = client.rows("registers", reply_timeout=args.timeout + 5.0, **arguments)
+    return report(args, names, map(printable, names))
 
 
 def forget(args: argparse.Namespace) -> int:

@@ -6,7 +6,7 @@ import argparse
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._backends.control.errors import OK, USAGE, CommandError, exit_code
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
 from coord.cli.flags import add_node_arguments
 from coord.cli.init import fork_if_pid_1
@@ -22,6 +22,7 @@ from coord.cli.supervisor import (
     print_notice,
     request_hold,
 )
+from coord.errors import Unavailable
 
 #: A command that exits sooner than this may be failing, so the restart delay increases.
 _STEADY_SECONDS = 10.0
@@ -88,8 +89,8 @@ def run_if_leader(args: argparse.Namespace) -> int:
                 outcome = _campaign(args, signals)
             except Interrupted:
                 pause = 0.0
-            except (CommandError, Lost) as error:
-                if isinstance(error, CommandError) and (error.code == USAGE or args.once):
+            except (CommandError, Unavailable, Lost) as error:
+                if not isinstance(error, Lost) and (exit_code(error) == USAGE or args.once):
                     raise
                 if str(error) != complaint:
                     print_notice(complaint := str(error))
@@ -118,7 +119,7 @@ def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
 
     with ExitStack() as stack:
         with signals.interrupting():
-            client = stack.enter_context(selected(args).connect())
+            client = stack.enter_context(selected(args).connect_for_program())
         request_hold(client, "election", args.election, priority=args.priority, value=args.value)
         return Supervisor(
             client,

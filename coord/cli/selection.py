@@ -18,7 +18,9 @@ from coord._platform import variables
 from coord._platform.paths import expand_path
 from coord.cli.flags import REMOTE
 from coord.cli.output import complain
-from coord.transports.address import Address
+from coord.transports.address import Address, parse_peer
+from coord.transports.ipc import is_listening
+from coord.transports.socket_paths import ATTACH, find_socket
 
 if TYPE_CHECKING:
     from coord._backends.settings import Settings
@@ -138,6 +140,26 @@ class Selection:
         if others:
             raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
         return ControlClient(address)
+
+    def has_workers(self) -> bool:
+        """Return whether the selected member runs in one of the application's workers, rather than as a `Node`."""
+        if self.data_dir is None:
+            return False
+        return is_listening(parse_peer(f"ipc://{find_socket(os.path.realpath(self.data_dir), ATTACH)}", "data_dir"))
+
+    def connect_for_program(self) -> ControlClient:
+        """Like `connect`, for a lock under which a program runs.
+
+        A lock that a member holds for a command ends with the member's process, and workers are recycled at any time.
+        So the command uses its own session there, if it can.
+        """
+        if self.has_workers():
+            from coord.cli.standby import join_workers
+
+            with self.connect() as member:
+                if (connection := join_workers(str(self.data_dir), member, self.settings, self.timeout)) is not None:
+                    return connection
+        return self.connect()
 
     def read(self) -> ControlClient:
         """Like `connect`, but fall back to the files of a stopped member. Warn if the data may be outdated."""

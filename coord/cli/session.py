@@ -9,7 +9,7 @@ from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._consensus.security.permissions import ELECTION
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import print_json, printable, table
+from coord.cli.output import print_json, printable, report, table
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -47,9 +47,6 @@ def add_parser(subparsers: Subparsers) -> None:
 def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         found = sessions(client)
-    if args.output == "json":
-        print_json(found)
-        return OK
     rows = [
         [
             row["owner"],
@@ -64,9 +61,7 @@ def ls(args: argparse.Namespace) -> int:
         for row in found
     ]
     columns = "OWNER", "SESSION", "TTL", "LOCKS", "WAITING", "KEYS", "SERVES"
-    for line in table(columns, rows, frozenset(("WAITING", "KEYS"))):
-        print(line)
-    return OK
+    return report(args, found, table(columns, rows, frozenset(("WAITING", "KEYS"))))
 
 
 def _served_text(work: str, held: list[str]) -> str:
@@ -90,7 +85,7 @@ def end(args: argparse.Namespace) -> int:
 
 
 def sessions(client: ControlClient) -> list[dict[str, Any]]:
-    return [row for page in client.stream("sessions", reply_timeout=60.0, timeout=60.0) for row in page]
+    return client.rows("sessions", timeout=60.0)
 
 
 def end_all(args: argparse.Namespace, client: ControlClient, rows: list[dict[str, Any]]) -> None:

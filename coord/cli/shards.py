@@ -8,19 +8,16 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from coord._backends.control.client import ControlClient
-from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._backends.control.client import LIST_SECONDS, ControlClient
+from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire import shard_layout
 from coord._consensus.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 from coord.cli.flags import add_node_arguments
-from coord.cli.output import print_json, table
+from coord.cli.output import report, table
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
-
-#: Seconds to wait for each part of a listing.
-_TIMEOUT = 60.0
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -43,13 +40,13 @@ def ls(args: argparse.Namespace) -> int:
 def _list_sets(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         summaries = [_summarize(client, stored) for stored in _read_sets(client, shard_layout.KEYS)]
-    if args.output == "json":
-        print_json([summary._asdict() for summary in summaries])
-        return OK
     header = ("NAME", "PREFIX", "ITEMS", "UNOWNED", "MOVING", "OWNERS")
-    for line in table(header, [_set_row(one) for one in summaries], frozenset(("ITEMS", "UNOWNED", "MOVING"))):
-        print(line)
-    return OK
+    rows = [_set_row(one) for one in summaries]
+    return report(
+        args,
+        [summary._asdict() for summary in summaries],
+        table(header, rows, frozenset(("ITEMS", "UNOWNED", "MOVING"))),
+    )
 
 
 def _list_items(args: argparse.Namespace) -> int:
@@ -58,7 +55,7 @@ def _list_items(args: argparse.Namespace) -> int:
         if [stored.name for stored in sets] != [args.name]:
             raise CommandError(f"There is no shard set {args.name!r}. `coord shards ls` lists the sets.", FAILED)
         (stored,) = sets
-        items = range(stored.layout) if isinstance(stored.layout, int) else _keys(client, stored.layout)
+        items = range(stored.layout) if isinstance(stored.layout, int) else client.rows("ls", prefix=stored.layout)
         holds = _holds(client, stored.name)
     entries = []
     for item in items:
@@ -67,36 +64,27 @@ def _list_items(args: argparse.Namespace) -> int:
         hold = holds.get(lock, {}) if lock in stored.assigned else {}
         fields = {field: hold.get(field) for field in ("owner", "token", "held_s")}
         entries.append({"item": item, **fields, "assigned": stored.assigned.get(lock)})
-    if args.output == "json":
-        print_json(entries)
-        return OK
     header = ("ITEM", "OWNER", "TOKEN", "HELD", "MOVING TO")
-    for line in table(header, [_item_row(entry) for entry in entries], frozenset(("TOKEN", "HELD"))):
-        print(line)
-    return OK
+    return report(args, entries, table(header, [_item_row(entry) for entry in entries], frozenset(("TOKEN", "HELD"))))
 
 
 def _read_sets(client: ControlClient, prefix: str) -> list[StoredSet]:
     # The member sends only values. `read_set` expects a worker's key to be ephemeral, so use a placeholder session id.
     rows = [
         (key, KeyRecord(encode_value(value), 0, 0, 0, 1, 0, 0))
-        for key, value in client.stream("items", reply_timeout=_TIMEOUT, prefix=prefix)
+        for key, value in client.stream("items", reply_timeout=LIST_SECONDS, prefix=prefix)
     ]
     return [stored for name in shard_layout.names(key for key, _ in rows) if (stored := read_set(name, rows))]
 
 
 def _summarize(client: ControlClient, stored: StoredSet) -> ShardSummary:
     holders = {lock: hold["owner"] for lock, hold in _holds(client, stored.name).items()}
-    return summarize_set(stored, holders, lambda prefix: len(_keys(client, prefix)))
+    return summarize_set(stored, holders, lambda prefix: len(client.rows("ls", prefix=prefix)))
 
 
 def _holds(client: ControlClient, name: str) -> dict[str, dict[str, Any]]:
-    pages = client.stream("locks", reply_timeout=_TIMEOUT, prefix=shard_layout.lock_prefix(name))
-    return {lock["name"]: lock["holders"][0] for page in pages for lock in page if lock["holders"]}
-
-
-def _keys(client: ControlClient, prefix: str) -> list[str]:
-    return [key for page in client.stream("ls", reply_timeout=_TIMEOUT, prefix=prefix) for key in page]
+    locks = client.rows("locks", prefix=shard_layout.lock_prefix(name))
+    return {lock["name"]: lock["holders"][0] for lock in locks if lock["holders"]}
 
 
 def _set_row(summary: ShardSummary) -> list[str]:

@@ -1,6 +1,4 @@
-"""Lets a `coord` command run the member while the application is stopped. This applies to single-machine groups.
-
-The command runs the member in the same way as a `coord.open` worker.
+"""Lets a `coord` command be one of a machine's workers. In a single-member group, it then runs the member if needed.
 
 The command does not know the application's arguments, such as `bind`, `keys` and `metrics`. So its member, the standby
 member, listens only in the data directory, keeps the stored limits and protocol version, and stops as soon as a worker
@@ -9,32 +7,44 @@ of the application attaches. That worker then takes over. The command's session 
 
 from __future__ import annotations
 
+import math
 import os
 import random
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+import coord.public  # noqa: F401  # a member must survive the replacement of the package
+from coord._backends.control.client import ControlClient
 from coord._backends.helper import Helper
 from coord._backends.host import Host, HostMember, attach_address
 from coord._backends.member_config import MemberConfig
+from coord._backends.settings import Settings
 from coord._backends.shared import SharedBackend
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.limits import Limits
+from coord._consensus.security.keys import Keys
 from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.wire.version import NEWEST
-from coord._features.coordinator import backend_of, set_backend
+from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._member.replica import Replica, member_of
 from coord._platform.clock import clock
+from coord.cli.in_process import InProcessConnection, start_within_limit
 from coord.cli.stopped import StoppedMember, read_directory
 from coord.client import Client
 from coord.errors import CoordError, Unavailable
 from coord.options import COMMAND_MARGIN_BYTES, Options
 
-#: Prefix of the commands' client names, and of the standby member's liveness lock.
+#: Prefix of the standby member's liveness lock, and of the client names of commands up to 0.4.0.
 _PREFIX = "coord-standby-"
+#: Prefix of a liveness lock that marks the client with that instance as a command.
+_COMMAND = "command-"
+#: Seconds to wait for a member that is starting or stopping.
+START_SECONDS = 30.0
 #: Seconds between two checks for workers of the application.
 _POLL_SECONDS = 0.1
 #: Seconds during which only the application's workers may take over the directory. Well below `Options.jeopardy`.
@@ -42,11 +52,39 @@ _TAKEOVER_SECONDS = 2.0
 _STOP_SECONDS = 2.0
 
 
-def standby_worker(path: str, name: str, group: str, options: Options) -> Client:
+def standby_worker(path: str, name: str, group: str, options: Options, keys: Keys | None = None) -> Client:
     """Create a worker for the member `name` in the data directory `path`, without starting it."""
+    path = os.path.realpath(path)
     client = Client(attach_address(path), group=group, options=options)
-    set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path)))
+    set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path), keys))
     return client
+
+
+def join_workers(
+    path: str, member: ControlClient, settings: Callable[[], Settings], timeout: float | None
+) -> InProcessConnection | None:
+    """Start a worker beside those that share `member`. Return None if the member must hold the command's lock."""
+    reported = member.call("settings", 10.0 if timeout is None else timeout)
+    status = member.call("status")
+    if not status["quorum_ok"] or not os.access(path, os.W_OK):
+        return None
+    # After the application has stopped, the worker needs another member to release its lock.
+    needs_keys = reported["encrypted"] and len(status["members"]) > 1
+    with suppress(CoordError):  # the member reports any problem that also affects its own locks
+        keys = settings().load_keys() if needs_keys else None
+        if keys is not None or not needs_keys:
+            make = partial(standby_worker, path, status["name"], status["group"], keys=keys)
+            return InProcessConnection.owning(start_within_limit(make, timeout, reported["options"]["session_ttl"]))
+    return None
+
+
+def start_stopped(stored: StoppedMember, timeout: float) -> InProcessConnection:
+    """Start a worker that runs the stopped member. Raises Unavailable if the group has other members."""
+    require_single(stored)
+    member = stored.coordinator
+    make = partial(standby_worker, stored.path, member.name, member.group)
+    limit = member.machine.locks.gate.ttl_max / NANOSECONDS or math.inf
+    return InProcessConnection.owning(start_within_limit(make, timeout, min(Options().session_ttl, limit)))
 
 
 def is_standby(path: str) -> bool:
@@ -54,7 +92,7 @@ def is_standby(path: str) -> bool:
     return any(name.startswith(liveness.PREFIX + _PREFIX) for name in os.listdir(path))
 
 
-def is_recovering(worker: Client) -> bool:
+def is_recovering(worker: Coordinator) -> bool:
     """Return whether a standby worker runs a member that grants no locks yet after a recovery or a restore."""
     backend = backend_of(worker)
     return isinstance(backend, _StandbyBackend) and backend.is_recovering()
@@ -90,10 +128,23 @@ class _StandbyMember(HostMember):
     def serves_application(self) -> bool:
         """Return whether any client other than a `coord` command is attached."""
         clients = list(member_of(self._caller.running_loop()).service.clients.values())
-        return any(not client.name.startswith(_PREFIX) for client in clients)
+        path = str(self.config.data_dir)
+        return not all(one.name.startswith(_PREFIX) or liveness.exists(path, _marker(one.name)) for one in clients)
+
+
+def _marker(owner: str) -> str:
+    return _COMMAND + owner.rpartition("~")[2]
 
 
 class _StandbyHost(Host):
+    #: This process's client, once it has started.
+    remote: Remote | None = None
+
+    def _try(self, made: Helper | None = None) -> None:
+        # The other members could not reach a standby member. The client uses them instead.
+        if self.remote is None or len(self.remote.connection.members) <= 1:
+            super()._try(made)
+
     def _supervise(self, member: HostMember | Helper) -> None:
         assert isinstance(member, _StandbyMember)
         with suppress(CoordError):  # the member has ended, which the base class handles
@@ -111,18 +162,21 @@ class _StandbyBackend(SharedBackend):
     _host_class = _StandbyHost
     is_watched = False
 
-    def __init__(self, client: Client, config: MemberConfig) -> None:
-        super().__init__(client, config, mode="thread", healthcheck=None, cache=(), process=f"{_PREFIX}{os.getpid()}")
+    def __init__(self, client: Client, config: MemberConfig, keys: Keys | None) -> None:
+        super().__init__(client, config, mode="thread", healthcheck=None, cache=())
+        self._keys = keys  # only for the client
         self._make_member = partial(_make_member, self._attach, replace(self.config, registry=None))
-        # Job records name the member, as they do when the command uses the member's control socket.
-        self._caller.rename(self._member_name, self._caller.owner)
+        # Locks, elections and job records name the member, as they do when the member holds the command's lock.
+        self.take_name_of_member()
 
     def is_recovering(self) -> bool:
         member = self._host and self._host.running
         return isinstance(member, _StandbyMember) and member.is_recovering()
 
     def _build(self, loop: Loop, rng: random.Random) -> Remote:
-        remote = super()._build(loop, rng)
+        assert isinstance(self._host, _StandbyHost)
+        loop.at_end.append(liveness.LivenessLock(self._data_dir, _marker(self._caller.owner), NEWEST).release)
+        remote = self._host.remote = super()._build(loop, rng)
         remote.connection.logs_move = False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote

@@ -7,7 +7,7 @@ from typing import Any
 
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import print_json, printable, table
+from coord.cli.output import print_json, printable, report, table
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -50,13 +50,8 @@ def add_parser(subparsers: Subparsers) -> None:
 def ls(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         found = list(client.stream("transactions", reply_timeout=args.timeout + 5.0, timeout=args.timeout))
-    if args.output == "json":
-        print_json(found)
-        return OK
     rows = [[one["id"], one["state"], f"{one['age']:.0f}s", one["owner"], _awaited(one)] for one in found]
-    for line in table(("ID", "STATE", "AGE", "OWNER", "WAITS FOR"), rows, frozenset(("AGE",))):
-        print(line)
-    return OK
+    return report(args, found, table(("ID", "STATE", "AGE", "OWNER", "WAITS FOR"), rows, frozenset(("AGE",))))
 
 
 def show(args: argparse.Namespace) -> int:

@@ -35,6 +35,8 @@ from coord.transports.port_file import authenticate
 _MARGIN_SECONDS = 5.0
 #: A node that does not return its status within this many seconds is overloaded.
 _STATUS_SECONDS = 10.0
+#: Seconds allowed for a whole listing.
+LIST_SECONDS = 60.0
 
 
 def control_address(text: str | None, data_dir: str | None, *, listen: bool = False) -> Address:
@@ -140,6 +142,10 @@ class ControlClient:
         for kind, value in self._request(operation, arguments, reply_timeout):
             if kind == ITEM:
                 yield value
+
+    def rows(self, operation: str, *, reply_timeout: float = LIST_SECONDS, **arguments: Any) -> list[Any]:
+        """Like `stream`, for an operation that sends pages of rows. Return all rows."""
+        return [row for page in self.stream(operation, reply_timeout=reply_timeout, **arguments) for row in page]
 
     # -- non-blocking use: poll `fileno`, then call `arrived`
 

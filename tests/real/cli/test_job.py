@@ -137,7 +137,8 @@ def test_keep_session_ends_only_one_lock(here, at):
 
 
 def test_keep_session_kills_the_program_of_lock_run_and_honours_its_lease(here, workdir, monkeypatch):
-    at, expired = ("-d", str(workdir)), threading.Event()
+    at = ("--control", f"ipc://{workdir}/control.sock")  # so that the member holds the lock
+    expired = threading.Event()
     monkeypatch.setattr(held_locks._CommandHold, "_wait_for_lease_expiry", lambda hold: expired.set())
     command = Process("lock", "run", "l", *at, "--", "sh", "-c", f"touch {workdir}/started; exec sleep 600")
     try:

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from cli.harness import NAMES, Process, StartNode, Trio, error_line, parsed
+import coord
+from cli.harness import NAMES, Process, StartNode, Trio, error_line, parsed, run
 from cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies, wait_until_gone
 from support.waiting import until
 
@@ -201,3 +202,14 @@ def check_in_time(proxy: LeaseProxy, journal: Journal, pid: int) -> None:
     """Check that the command got SIGTERM in jeopardy, and was dead before the lease ended."""
     (term,) = (record for record in journal.records() if record.what == "term" and record.pid == pid)
     assert proxy.jeopardy_at <= term.at <= journal.last(pid).at < proxy.ends_at
+
+
+def test_endpoints_that_are_unavailable_later_are_retried(workdir, monkeypatch):
+    errors = [coord.Unavailable("an outage"), coord.ConfigurationError("the second campaign")]
+
+    def fail(selection):
+        raise errors.pop(0)
+
+    monkeypatch.setattr("coord.cli.selection.Selection.connect_for_program", fail)
+    with coord.Node(data_dir=workdir, registry=None):
+        assert "the second campaign" in run("run-if-leader", "-d", str(workdir), "--", "true").stderr

@@ -173,7 +173,9 @@ def test_doctor_does_not_create_the_schema(postgres, empty_database):
 
 
 def test_flags_for_a_database_are_not_ignored(url, tmp_path):
-    assert "must be a postgresql://" in error_line(2, "status", "--endpoints", f"ipc://{tmp_path}/a")
+    assert "must be a postgresql://" in error_line(
+        2, "snapshot", "save", f"{tmp_path}/f", "--endpoints", f"ipc://{tmp_path}/a"
+    )
     assert "--group selects" in error_line(2, "status", "-d", str(tmp_path), "--group", "g")
     assert "cannot be combined" in error_line(2, "status", "-d", str(tmp_path), "--endpoints", url)
 

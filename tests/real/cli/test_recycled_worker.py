@@ -1,0 +1,63 @@
+"""A command's program continues when the worker that runs the member exits."""
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+from cli.harness import Process, output
+from coord.cli.standby import is_standby
+from support.ports import free_addresses
+from support.waiting import MAX_WAIT, until
+
+COMMANDS = {"x": "lock run x", "once:x": "once run x monday", "election:leader": "run-if-leader --once"}
+
+
+def start_programs(stack, directory, flag, **variables):
+    program = f"echo started; until [ -e {flag} ]; do sleep 0.05; done"
+    commands = []
+    for words in COMMANDS.values():
+        commands.append(Process(*words.split(), "-d", str(directory), "--", "sh", "-c", program, **variables))
+        stack.callback(commands[-1].end, signal.SIGKILL)
+        commands[-1].wait_for("started")
+    return commands
+
+
+def holders(directory):
+    return [(row[0], *row[3:5]) for row in map(str.split, output("lock", "ls", "-d", str(directory)).splitlines()[1:])]
+
+
+def test_on_one_machine(workdir):
+    directory = workdir / "d"
+    with ExitStack() as stack:
+        with coord.open("web", data_dir=directory, registry=None) as worker:
+            worker.wait_ready(MAX_WAIT)
+            commands = start_programs(stack, directory, workdir / "flag")
+            before = holders(directory)
+        assert {name: owner for name, owner, _ in before} == dict.fromkeys(COMMANDS, "web")
+        until(lambda: is_standby(str(directory)), "a command runs the member")
+        with coord.open("web", data_dir=directory, registry=None) as worker:
+            until(lambda: worker.status().role == "leader", "the application runs the member again")
+            assert holders(directory) == before
+            (workdir / "flag").touch()
+            assert [command.wait() for command in commands] == [0, 0, 0]
+            assert holders(directory) == []
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+def test_on_three_machines(workdir, has_key):
+    """Without the key, the command could not reach the other members, so the member holds and releases its lock."""
+    key = str(workdir / "key")
+    output("keygen", key)
+    peers = dict(zip("abc", free_addresses(), strict=False))
+    shared = {"peers": peers, "keys": coord.Keys.load(key), "registry": None}
+    with ExitStack() as stack:
+        others = [stack.enter_context(coord.Node(n, bind=peers[n], data_dir=workdir / n, **shared)) for n in "bc"]
+        with coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared) as worker:
+            worker.wait_ready(MAX_WAIT)
+            commands = start_programs(stack, workdir / "a", workdir / "flag", COORD_KEY=key if has_key else "")
+        (workdir / "flag").touch()
+        assert [command.wait() == 0 for command in commands] == [has_key] * 3
+        others[0].lock("x").acquire(timeout=MAX_WAIT).release()
+        assert not any("Retrying" in command.errors for command in commands)

@@ -23,12 +23,14 @@ from transactions.databases import Postgres, program
 
 OLD_WORKER = """
 import sys, coord
-options = coord.Options(session_ttl=120)
-with coord.connect(sys.argv[1], group=sys.argv[2], options=options, timeout=60) as here, here.lock("old") as hold:
+options = coord.Options(session_ttl=120, default_timeout=60)
+here = coord.connect(sys.argv[1], group=sys.argv[2], options=options, timeout=60)
+with here.lock("old") as hold:
     print("holding", flush=True)
     sys.stdin.readline()
     here.config.put("old", 1, timeout=60)
     hold.check()
+here.stop(60)  # a session that stayed open would delay the new protocol version for minutes
 """
 
 
@@ -69,7 +71,10 @@ def test_the_schema_is_upgraded_under_a_worker_of_0_4(postgres, name, url, group
         with psycopg.connect(url) as backup:
             backup.execute("LOCK coord.log, coord.snapshot IN ACCESS SHARE MODE")
             here = connect()
-        postgres.ask(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
+        connections = f"FROM pg_stat_activity WHERE datname = '{name}'"
+        ended = set(postgres.ask(f"SELECT pid {connections}"))
+        postgres.ask(f"SELECT pg_terminate_backend(pid) {connections}")
+        until(lambda: ended.isdisjoint(postgres.ask(f"SELECT pid {connections}")), "the connections have closed")
         old.communicate("\n", timeout=MAX_WAIT)
     assert old.returncode == 0
     assert here.config.get("old", linearizable=True, timeout=MAX_WAIT) == 1

@@ -25,6 +25,7 @@ QUICK = [
         "simulated/simulation/test_simulation.py",
         "simulated/testing",
         "real/aio/test_lock_blocks.py",
+        "real/cli/test_everyday.py",
         "real/cli/test_one_node.py",
         "real/conformance",
         "real/opening/test_fork.py",
@@ -92,6 +93,8 @@ def _is_listed(path: Path, depth: str) -> bool:
 
 
 def _has_quick_entry_point(item: pytest.Item) -> bool:
+    if item.path.name == "test_everyday.py":
+        return item.originalname == "test_table" and item.callspec.params["deployment"] == "embedded"
     if item.path.parent.name != "conformance" or "entry" not in item.fixturenames:
         return True
     return item.callspec.params["entry"].name in QUICK_ENTRY_POINTS

@@ -74,21 +74,6 @@ def journal(workdir: Path) -> Journal:
     return Journal(workdir / "journal")
 
 
-def test_lock_run_runs_the_command_and_releases_the_lock(at: tuple[str, str]) -> None:
-    script = 'echo "$COORD_LOCK_NAME $COORD_LOCK_TOKEN $COORD_SEQUENCER"; exit 3'
-    first, second = (run_forked("lock", "run", "back", *at, "--", "sh", "-c", script) for _ in range(2))
-    assert (first.returncode, first.stderr) == (second.returncode, second.stderr) == (3, "")
-    tokens = []
-    for done in (first, second):
-        name, token, sequencer = done.stdout.split()
-        assert name == "back"
-        assert sequencer.startswith("v1:")
-        assert f":x:{token}:" in sequencer
-        tokens.append(int(token))
-    assert 0 < tokens[0] < tokens[1]
-    assert "back" not in locks(*at)
-
-
 def test_one_at_a_time_in_order(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
     first = hold("turns", *at, "--", *journal.command(0))
     begun = journal.wait_for("start")
@@ -144,18 +129,6 @@ def test_permits_and_shared_holders(at: tuple[str, str], journal: Journal, workd
     assert (locks(*at)["many"]["mode"], len(locks(*at)["many"]["holders"])) == ("shared", 2)
     assert "held by" in error_line(5, "lock", "run", "many", "--no-wait", *at, "--", "true")
     assert [process.end() for process in permitted + shared] == [0] * 4
-
-
-def test_timeouts_name_the_holder(at: tuple[str, str], journal: Journal, hold: LockRun) -> None:
-    holder = hold("busy", *at, "--", *journal.command(0))
-    token = journal.wait_for("start").token
-    for how in (("--timeout", "0.2"), ("--timeout", "0"), ("--no-wait",)):
-        text = error_line(5, "lock", "run", "busy", *how, *at, "--", "true")
-        assert text.startswith(f"coord: lock 'busy' was not granted in time: held by 'node' (token {token}, for ")
-    # Whoever gave up has left nothing behind.
-    assert locks(*at)["busy"]["waiting"] == 0
-    assert holder.end() == 0
-    assert run_forked("lock", "run", "busy", "--no-wait", *at, "--", "true").returncode == 0
 
 
 @pytest.mark.parametrize(

@@ -36,16 +36,6 @@ def once(workdir: Path, *arguments: str, key: str = "monday", command: str = "ec
     return done.returncode, done.stdout + done.stderr
 
 
-def test_the_command_runs_once_per_key(node: coord.Node, workdir: Path) -> None:
-    assert [once(workdir), once(workdir), once(workdir, key="tuesday")] == [(0, "monday\n"), (0, ""), (0, "tuesday\n")]
-    found = parsed("once", "ls", "-d", str(workdir / "d"))
-    assert [(run["key"], run["state"], run["tries"], run["by"]) for run in found] == [
-        ("monday", "done", 1, "a"),
-        ("tuesday", "done", 1, "a"),
-    ]
-    assert output("once", "ls", "other", "-d", str(workdir / "d")).splitlines()[1:] == []
-
-
 def test_ls_skips_values_that_are_not_records(node: coord.Node, workdir: Path) -> None:
     node.once("report", key="monday")(lambda: None)()
     node.config["coord/once/report/text"] = "not a record"
@@ -71,14 +61,6 @@ def test_a_failed_job_backs_off_and_is_given_up(node: coord.Node, workdir: Path)
     del node.config["coord/once-rests/report/monday"]
     assert once(workdir, "--attempts", "2") == (0, ""), "it was given up"
     assert once(workdir) == (0, "monday\n")
-
-
-def test_a_job_that_is_running_elsewhere_is_skipped(node: coord.Node, workdir: Path) -> None:
-    @node.once("report", key="monday")
-    def report() -> tuple[int, str]:
-        return once(workdir)
-
-    assert report() == (0, "")
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Every command against one real `coord node` process."""
+"""Input, output and member commands, against one real `coord node` process."""
 
 from __future__ import annotations
 
@@ -26,21 +26,6 @@ def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:
     assert node.end() == 0
     # What `test_hostile_bytes_do_not_stop_the_node` left, if it ran; of all its connections the first alone.
     assert node.errors.count("\n") == node.errors.count("control: dropped a connection") <= 1
-
-
-def test_put_and_get(at: tuple[str, str]) -> None:
-    revision = int(output("put", "greeting", "hello", *at))
-    assert output("get", "greeting", *at) == "hello\n"
-    assert output("get", "greeting", "--linearizable", *at) == "hello\n"
-    assert parsed("get", "greeting", *at) == {
-        "key": "greeting",
-        "value": "hello",
-        "revision": revision,
-        "created": revision,
-        "version": 1,
-        "session": 0,
-        "expires": None,
-    }
 
 
 def test_values_that_are_json(at: tuple[str, str]) -> None:
@@ -80,24 +65,6 @@ def test_a_value_from_stdin(at: tuple[str, str]) -> None:
     assert raw.stdout == b"\xff\x00"
 
 
-def test_compare_and_set(at: tuple[str, str]) -> None:
-    first = output("put", "cas", "one", "--if-revision", "0", *at).strip()
-    conflict = error_line(1, "put", "cas", "two", "--if-revision", "0", *at)
-    assert "comparison failed: 'cas' is at revision" in conflict and "; nothing was changed" in conflict
-    output("put", "cas", "two", "--if-revision", first, *at)
-    assert "nothing was changed" in error_line(1, "delete", "cas", "--if-revision", first, *at)
-    assert output("get", "cas", *at) == "two\n"
-
-
-def test_delete(at: tuple[str, str]) -> None:
-    output("put", "gone", "x", *at)
-    assert output("delete", "gone", *at) == ""
-    assert error_line(1, "get", "gone", *at) == "coord: key 'gone' does not exist"
-    assert error_line(1, "delete", "gone", *at) == "coord: key 'gone' does not exist, so nothing was deleted"
-    output("put", "gone", "x", *at)
-    assert parsed("delete", "gone", *at) == {"key": "gone", "deleted": True}
-
-
 def test_a_key_with_a_ttl_expires(at: tuple[str, str]) -> None:
     output("put", "ttl/there", "x", *at)
     watch = Process("watch", "ttl/", "-o", "json", "--timeout", "30", *at)
@@ -108,48 +75,12 @@ def test_a_key_with_a_ttl_expires(at: tuple[str, str]) -> None:
     assert "ttl" in error_line(2, "put", "ttl/k", "x", "--ttl", "0", *at)
 
 
-def test_ls(at: tuple[str, str]) -> None:
-    for key in ("ls/b", "ls/a", "ls/\x1b[2J"):
-        output("put", key, "", *at)
-    assert output("ls", "ls/", *at) == "ls/\\x1b[2J\nls/a\nls/b\n"
-    assert parsed("ls", "ls/", *at) == ["ls/\x1b[2J", "ls/a", "ls/b"]
-    assert set(parsed("ls", *at)) >= {"ls/a", "ls/b"}
-    assert output("ls", "no/such/", *at) == ""
-    output("put", "ls/a", "[1, null]", "--json", *at)
-    assert output("ls", "ls/", "--values", *at) == "ls/\\x1b[2J = \nls/a = [1, null]\nls/b = \n"
-    assert parsed("ls", "ls/", "--values", *at) == {"ls/\x1b[2J": "", "ls/a": [1, None], "ls/b": ""}
-
-
 def test_watch_of_one_key(at: tuple[str, str]) -> None:
     output("put", "one/key2", "another", *at)
     watch = Process("watch", "one/key", "--exact", *at)
     revision = [output("put", key, "x", *at).strip() for key in ("one/key3", "one/key")][1]
     assert watch.wait_for("one/key") == f"{revision}  put  one/key = x"
     assert watch.end(signal.SIGINT) == 0
-
-
-def test_watch_prints_initial_values_and_changes(at: tuple[str, str]) -> None:
-    revision = int(output("put", "watch/a", "[1]", "--json", *at))
-    watch = Process("watch", "watch/", *at)
-    assert watch.wait_for("watch/a") == f"{revision}  put  watch/a = [1]"
-    output("put", "unrelated", "x", *at)
-    output("put", "watch/b", "two", *at)
-    assert watch.wait_for("watch/b").endswith("  put  watch/b = two")
-    output("delete", "watch/a", *at)
-    assert watch.wait_for("delete").endswith("  delete  watch/a")
-    assert watch.end(signal.SIGINT) == 0
-    assert watch.errors == ""
-    assert len(watch.lines) == 3
-
-
-def test_watch_from_a_revision_until_a_timeout(at: tuple[str, str]) -> None:
-    output("put", "since/a", "one", *at)
-    revision = int(output("put", "since/a", "two", *at))
-    lines = output("watch", "since/", "--from-revision", str(revision), "--timeout", "0.5", "-o", "json", *at)
-    assert [json.loads(line) for line in lines.splitlines()] == [
-        {"kind": "put", "key": "since/a", "value": "two", "revision": revision}
-    ]
-    assert "from_revision=0" in error_line(2, "watch", "--from-revision", "0", "--timeout", "5", *at)
 
 
 def test_status_members_leader(at: tuple[str, str]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, error_line, output, parsed, run, run_forked
+from cli.harness import Process, error_line, output
 from coord.cli import in_process
 from support.ports import free_addresses
 
@@ -25,32 +25,6 @@ def node(address: str) -> Iterator[coord.Node]:
         yield node
 
 
-def test_config_commands_through_endpoints(node: coord.Node, address: str) -> None:
-    at = ("--endpoints", address, "--group", "orders")
-    node.config["limit"] = 5
-    assert output("get", "limit", *at) == "5\n"
-    output("put", "limit", "6", "--json", *at)
-    assert node.config["limit"] == 6
-    assert output("ls", "--values", *at) == "limit = 6\n"
-    assert [member["name"] for member in parsed("members", *at)] == ["a"]
-    assert output("leader", *at) == "a\n"
-    watch = Process("watch", "new/", *at)
-    output("put", "new/one", "x", COORD_ENDPOINTS=address, COORD_GROUP="orders")
-    watch.wait_for("new/one")
-    assert watch.end(signal.SIGINT) == 0
-
-
-def test_a_program_that_holds_a_lock(node: coord.Node, address: str, workdir: Path) -> None:
-    at = ("--endpoints", address, "--group", "orders")
-    with node.lock("nightly"):
-        assert "held by 'a'" in error_line(5, "lock", "run", "--no-wait", "nightly", *at, "--", "true")
-        assert [(lock["name"], lock["holders"][0]["owner"]) for lock in parsed("lock", "ls", *at)] == [("nightly", "a")]
-    done = run_forked("lock", "run", "nightly", *at, "--", "sh", "-c", "echo $COORD_LOCK_TOKEN; exit 7")
-    assert (done.returncode, done.stdout.strip().isdecimal()) == (7, True)
-    assert run("once", "run", "report", "monday", *at, "--", "true").returncode == 0
-    assert [run["state"] for run in parsed("once", "ls", *at)] == ["done"]
-
-
 def test_a_command_killed_beside_a_member_keeps_its_lock(node: coord.Node, address: str) -> None:
     """Its lease has to run out: what it had started may outlive it for a moment."""
     at = ("--endpoints", address, "--group", "orders")
@@ -60,11 +34,10 @@ def test_a_command_killed_beside_a_member_keeps_its_lock(node: coord.Node, addre
     assert node.lock("kept").acquire(timeout=1) is None
 
 
-def test_member_only_commands_and_unreachable_endpoints_are_errors(
+def test_conflicting_flags_and_unreachable_endpoints_are_errors(
     node: coord.Node, address: str, workdir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at = ("--endpoints", address, "--group", "orders")
-    assert "Run this command on a member's machine, with --data-dir" in error_line(2, "session", "ls", *at)
     assert "--endpoints cannot be combined with --data-dir" in error_line(2, "get", "k", *at, "-d", str(workdir))
     monkeypatch.setattr(in_process, "_START_SECONDS_MIN", 0.5)
     absent = next(free_addresses())

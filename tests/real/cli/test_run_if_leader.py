@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from cli.harness import NAMES, Process, StartNode, Trio, error_line, parsed, run
-from cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies, wait_until_gone
+from cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies
 from support.waiting import until
 
 #: Short leases, yet with some time from SIGTERM to SIGKILL, and from that to the end, for a busy machine.
@@ -94,17 +94,6 @@ def test_the_second_candidate_takes_over_after_the_first(
     assert seen("leader", *at)["holders"] == []
 
 
-def test_once(at: tuple[str, str], supervise: Supervise) -> None:
-    script = 'echo "$COORD_ELECTION $COORD_TOKEN $COORD_SEQUENCER"; exit 9'
-    process = supervise(*at, "--once", "--election", "once", "--", "sh", "-c", script)
-    assert process.wait() == 9
-    election, token, sequencer = process.lines[0].split()
-    assert election == "once"
-    assert sequencer.startswith("v1:")
-    assert f":x:{token}:" in sequencer
-    assert seen("once", *at)["holders"] == []
-
-
 def test_a_crashing_command_is_restarted_with_backoff(
     at: tuple[str, str], journal: Journal, supervise: Supervise
 ) -> None:
@@ -127,13 +116,6 @@ def test_a_signal_cancels_the_campaign(at: tuple[str, str], journal: Journal, su
     assert second.end(signal.SIGINT) == 0
     assert seen("wait", *at)["waiting"] == 0
     assert first.end() == 0
-
-
-def test_sigkill_also_kills_the_command(at: tuple[str, str], journal: Journal, supervise: Supervise) -> None:
-    process = supervise(*at, "--election", "killed", "--", *journal.command(-1))
-    pid = journal.wait_for("start").pid
-    process.end(signal.SIGKILL)
-    wait_until_gone(pid)
 
 
 def test_a_missing_node_is_an_error(workdir: Path) -> None:

@@ -6,7 +6,6 @@ from contextlib import ExitStack
 
 from prometheus_client import CollectorRegistry
 
-from cli.harness import output, run
 from support.waiting import until
 
 
@@ -45,18 +44,3 @@ def test_every_declaring_client_reports_a_schedule_whichever_runs_it(shared_etcd
         until(lambda: all_above(now, "next_due_timestamp_seconds"), "both report a later due time")
         clients[0].unschedule("rare")
         until(lambda: values("overdue_seconds", "rare") == [None, None], "a withdrawn schedule is not reported")
-
-
-def test_the_job_command_works_on_etcd_and_a_client_reports_the_pause(shared_etcd, group):
-    registry, at = CollectorRegistry(), ("--endpoints", shared_etcd.address, "--group", group)
-    with shared_etcd.connect(group=group, name="a", registry=registry) as client:
-        client.schedule("sweep", 1)(lambda: None)
-        until(lambda: client.config.keys("coord/schedule/"))
-        output("job", "pause", "sweep", *at)
-        until(
-            lambda: registry.get_sample_value(
-                "coord_job_paused_seconds", {"group": group, "node": "a", "name": "sweep"}
-            )
-        )
-        assert "succeeded" in run("job", "run", "sweep", "--again", *at).stdout
-        assert "paused" in output("job", "ls", *at)

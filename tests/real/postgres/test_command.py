@@ -50,40 +50,6 @@ def findings(*arguments):
     return done.returncode, {finding["check"]: finding for finding in json.loads(done.stdout)["findings"]}
 
 
-def test_config_commands_share_the_workers_keys(connect, at, url, group, start):
-    worker = connect()
-    worker.config["a/one"] = 1
-    watch = start("watch", "a/", *at)
-    watch.wait_for("a/one = 1")
-    # A key in the environment belongs to a group with members.
-    output("put", "a/two", "text", COORD_ENDPOINTS=url, COORD_GROUP=group, COORD_SECRET="ab" * 32)
-    watch.wait_for("a/two = text")
-    assert worker.config.get("a/two", linearizable=True) == "text"
-    assert output("get", "a/one", "--linearizable", *at) == "1\n"
-    output("delete", "a/one", *at)
-    assert parsed("ls", "a/", "--values", *at) == {"a/two": "text"}
-
-
-def test_listings_and_forced_releases(connect, at):
-    worker = connect(name="worker")
-    first, second = worker.lock("first").acquire(), worker.lock("second").acquire()
-    assert [lock["name"] for lock in parsed("lock", "ls", *at)] == ["first", "second"]
-    assert parsed("shards", "ls", *at) == []
-    (session,) = [row for row in parsed("session", "ls", *at) if row["locks"]]
-    assert session["locks"] == ["first", "second"]
-    output("lock", "release", "first", "--keep-session", *at)
-    assert first.lost.wait(MAX_WAIT)
-    assert second.held()
-    assert "it holds second" in output("session", "end", session["session"], *at)
-
-
-@pytest.mark.slow
-def test_releasing_a_lock_ends_the_holders_session(connect, at):
-    hold = connect().lock("hung").acquire()
-    assert "it holds hung" in output("lock", "release", "hung", *at)
-    assert hold.lost.wait(MAX_WAIT)
-
-
 def test_cron_commands_work_with_nothing_else_running(at):
     echo = "--", "sh", "-c", "echo $COORD_LOCK_TOKEN"
     tokens = [int(run_forked("lock", "run", "--no-wait", *at, "backup", *echo).stdout) for _ in range(2)]
@@ -111,27 +77,10 @@ def test_the_first_cron_run_after_a_killed_run_succeeds(url, group, start):
         assert (process.wait(), process.lines, process.errors) == (0, ["again"], "")
 
 
-def test_run_if_leader(at, start):
-    leader = start("run-if-leader", *at, "--election", "main", "--", "sh", "-c", "echo leading; exec sleep 60")
-    leader.wait_for("leading")
-    assert [lock["name"] for lock in parsed("lock", "ls", *at)] == ["election:main"]
-    leader.end()
-    assert parsed("lock", "ls", *at) == []
-
-
 def test_bench(at):
     done = run_forked("bench", "put", "--seconds", "0.2", "--min-rate", "0.001", "--max-p99", "600", *at)
     assert done.returncode == 0, done.stderr
     assert parsed("ls", *at) == []
-
-
-@pytest.mark.parametrize(
-    "command",
-    ["members", "leader", "history", "transfer", "member remove a", "hash", "txn ls", "register ls", "move --undo"],
-)
-def test_unsupported_commands_fail_without_connecting(command):
-    url = f"postgresql://app:{PASSWORD}@127.0.0.1:{free_port()}/one"
-    assert "is not supported on PostgreSQL, because" in error_line(1, *command.split(), COORD_ENDPOINTS=url)
 
 
 def test_status_shows_the_sessions(connect, at, start):

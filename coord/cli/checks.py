@@ -102,6 +102,10 @@ class MemberSetup:
     reported: Mapping[str, Any] | None = None
 
 
+def warn_unless(check: str, passed: bool, found: str, why: str, fix: str) -> Finding:
+    return Finding(check, PASSED, found, why) if passed else Finding(check, WARNING, found, why, fix)
+
+
 def ms(seconds: float) -> str:
     return f"{1000 * seconds:.{0 if seconds >= 0.1 else 1 if seconds >= 0.01 else 2}f} ms"
 

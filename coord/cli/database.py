@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 class NoSchema(CommandError):
     """The login works, but coord has never used the database."""
 
+    may_create = True
+
 
 def open_database(settings: Settings, *, may_install: bool = False) -> Database:
     """Connect to the database. Raises NoSchema, or the errors of `coord.connect` without retrying."""
@@ -34,9 +36,11 @@ def open_database(settings: Settings, *, may_install: bool = False) -> Database:
     except SchemaMissing as missing:
         if missing.obstacle:
             raise Unavailable(missing.obstacle) from None
-        raise NoSchema(
+        absent = NoSchema(
             f"{address.shown} has no schema coord. The first process that connects creates it. Check the URL."
-        ) from None
+        )
+        absent.may_create = missing.may_create
+        raise absent from None
     except Unavailable as error:
         raise Unavailable(f"Cannot connect to {address.shown}: {error}. Check the URL and the server.") from None
 

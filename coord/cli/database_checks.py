@@ -10,7 +10,7 @@ from coord._backends.postgres import schema
 from coord._backends.settings import Settings
 from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
-from coord.cli.checks import ERROR, PASSED, WARNING, Finding
+from coord.cli.checks import ERROR, PASSED, WARNING, Finding, warn_unless
 from coord.cli.database import NoSchema, no_group, open_database
 from coord.cli.database_status import notices, summarize
 from coord.errors import CoordError
@@ -28,23 +28,23 @@ def findings(settings: Settings) -> Iterator[Finding]:
         with closing(open_database(settings)) as database:
             yield from _check_server(database)
             yield _check_group(database)
-    except NoSchema:
-        found = "the login works, but the schema coord does not exist yet, so nothing else was checked"
-        fix = "Start the application. If its role may not create a schema, use `coord schema --role ROLE`."
-        yield Finding("database", WARNING, found, _WHY_DATABASE, fix)
+    except NoSchema as missing:
+        found = "the login works, but the schema coord does not exist yet"
+        if missing.may_create:
+            found += ", so nothing else was checked"
+            yield Finding("database", WARNING, found, _WHY_DATABASE, "Start the application, which creates it.")
+        else:
+            fix = "Run the SQL from `coord schema --role ROLE` as the database's owner."
+            yield Finding("database", ERROR, f"{found}, and the role may not create it", _WHY_DATABASE, fix)
     except CoordError as error:
         yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Correct this, and run the command again.")
-
-
-def _finding(check: str, passed: bool, found: str, why: str, fix: str) -> Finding:
-    return Finding(check, PASSED, found, why) if passed else Finding(check, WARNING, found, why, fix)
 
 
 def _check_server(database: Database) -> Iterator[Finding]:
     before, facts, after = timestamp(), database.facts(), timestamp()
     found = f"{database.address.shown} is a primary with PostgreSQL {facts['version']}, and the role can use the tables"
     yield Finding("database", PASSED, found, _WHY_DATABASE)
-    yield _finding(
+    yield warn_unless(
         "durability",
         facts["fsync"],
         f"fsync is {'on' if facts['fsync'] else 'off'}",
@@ -52,7 +52,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
         "Set fsync = on, unless the provider's storage does not need it, as on Neon.",
     )
     if facts["has_standby"]:
-        yield _finding(
+        yield warn_unless(
             "standby",
             facts["synchronous_commit"] != "local",
             f"the server has a synchronous standby, and synchronous_commit is {facts['synchronous_commit']}",
@@ -60,7 +60,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
             "Add options=-c%20synchronous_commit%3Don to the URL, or change the role's setting.",
         )
     is_outdated = database.login.is_outdated
-    yield _finding(
+    yield warn_unless(
         "schema",
         not is_outdated,
         schema.OUTDATED if is_outdated else "the schema coord is up to date",
@@ -76,7 +76,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
             "Run the SQL from `coord schema` on each subscribing database, or publish only the application's tables.",
         )
     listens = database.login.listens
-    yield _finding(
+    yield warn_unless(
         "notify",
         listens,
         "notifications arrive" if listens else "notifications do not arrive, as behind a transaction pooler",
@@ -84,7 +84,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
         "If that delay matters, use a direct connection or session pooling.",
     )
     used, limit = facts["connections"], facts["max_connections"]
-    yield _finding(
+    yield warn_unless(
         "connections",
         limit - used >= _FREE_CONNECTIONS * limit,
         f"{used} of {limit} connections are in use",
@@ -92,7 +92,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
         "Raise max_connections, or use a connection pooler.",
     )
     offset = max(0.0, before - facts["time"], facts["time"] - after)
-    yield _finding(
+    yield warn_unless(
         "clock",
         offset < CLOCK_SKEW,
         f"this machine's clock and the server's differ by {offset:.1f} s",
@@ -112,4 +112,4 @@ def _check_group(database: Database) -> Finding:
         f"of all groups take {database.facts()['table_bytes'] / 2**20:.1f} MiB"
     )
     delays = notices(summary)
-    return _finding("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")
+    return warn_unless("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")

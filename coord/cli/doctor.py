@@ -1,4 +1,4 @@
-"""`coord doctor`: checks a member's machine and settings, before or after the member is started."""
+"""`coord doctor`: checks a member's machine and settings, or the group at the configured endpoints."""
 
 from __future__ import annotations
 
@@ -19,18 +19,20 @@ from coord._backends.discovery import locate
 from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
+from coord._features.calls.caller import caller_of
 from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.dns_check import check_dns
 from coord.cli.flags import add_endpoints, add_output, seconds
+from coord.cli.in_process import start_client
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
 from coord.cli.selection import selected
-from coord.cli.settings import add_arguments, settings_of
+from coord.cli.settings import add_arguments, merged_settings, settings_of
 from coord.cli.subparsers import Subparsers
-from coord.errors import ConfigurationError, Unavailable
+from coord.errors import ConfigurationError, CoordError, Unavailable
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.transports.address import Address
@@ -48,11 +50,11 @@ _ANSWER_SECONDS = 5.0
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "doctor",
-        help="check a member's machine and settings",
+        help="check a member's machine and settings, or the endpoints",
         description="Check a member's machine and settings. Pass the same flags, environment or --config as for the "
         "member. If the member is running and accepts commands, --data-dir is enough. The command measures the disk, "
-        "clock, network and CPU for a few seconds, and changes nothing. With a PostgreSQL URL, it checks the database "
-        "instead.",
+        "clock, network and CPU for a few seconds, and changes nothing. With endpoints, it checks the PostgreSQL "
+        "database, or the connection to etcd or the members, instead.",
         epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
     )
     add_arguments(parser)
@@ -67,14 +69,8 @@ def add_parser(subparsers: Subparsers) -> None:
 def doctor(args: argparse.Namespace) -> int:
     # Errors from querying members are reported as findings, so do not log them as well.
     logging.getLogger("coord").addHandler(logging.NullHandler())
-    if selected(args).store == "PostgreSQL":
-        results = database_checks.findings(selected(args).settings())
-    else:
-        settings = settings_of(args, os.environ)
-        control = control_address(settings.control, settings.data_dir)
-        results = _findings(settings, _collect_setup(settings, control), control, args.seconds)
     findings = []
-    for finding in results:
+    for finding in filter(None, _findings(args)):
         findings.append(finding)
         if args.output == "table":
             _show(finding)
@@ -87,11 +83,46 @@ def doctor(args: argparse.Namespace) -> int:
     return FAILED if counts[ERROR] else OK
 
 
-def _findings(settings: Settings, setup: MemberSetup, control: Address, duration: float) -> Iterator[Finding]:
-    """Run the checks, and yield each finding as soon as it is available."""
-    yield from _some(_check_settings(settings, setup))
+def _findings(args: argparse.Namespace) -> Iterator[Finding | None]:
+    """Yield each finding as soon as it is available, or None for a check that does not apply."""
+    group = selected(args)
+    if group.store == "PostgreSQL":
+        return database_checks.findings(group.settings())
+    if group.endpoints:
+        given = merged_settings(args, os.environ)
+        # A member's machine may have COORD_ENDPOINTS for its clients, even before the member first starts.
+        if group.store or args.endpoints or not given.data_dir:
+            return _client_findings(group.settings(), given.options)
+    return _member_findings(settings_of(args, os.environ), args.seconds)
+
+
+def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
+    why = "Every process must reach the group, and the group needs a quorum."
+    try:
+        with start_client(settings, None) as client:
+            started_at = clock()
+            # Unlike a key, the revision needs no permission.
+            revision = caller_of(client).config_as_of(True, None).revision
+            round_trip = clock() - started_at
+            yield Finding("group", PASSED, f"group {client.group!r} at {client.home} has revision {revision}", why)
+    except CoordError as error:
+        yield Finding("group", ERROR, str(error), why, "Correct this, and run the command again.")
+        return
+    yield checks.warn_unless(
+        "timeouts",
+        round_trip < options.keepalive,
+        f"a linearizable read takes {checks.ms(round_trip)}, and sessions are renewed every {options.keepalive:g} s",
+        "A process loses its locks if its renewals are confirmed too late.",
+        "Find the cause of the delay, or raise session_ttl.",
+    )
+
+
+def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | None]:
+    control = control_address(settings.control, settings.data_dir)
+    setup = _collect_setup(settings, control)
+    yield _check_settings(settings, setup)
     yield checks.check_directory(setup)
-    yield from _some(checks.check_file_system(setup))
+    yield checks.check_file_system(setup)
     yield checks.check_free_space(setup)
     finding, disk = checks.check_disk(setup, duration / 2)
     yield finding
@@ -106,28 +137,24 @@ def _findings(settings: Settings, setup: MemberSetup, control: Address, duration
     if rate is not None:
         yield checks.check_clock(setup, rate.error(), clock() - started_at)
     yield checks.check_port(setup)
-    yield from _some(checks.check_advertised_address(setup))
+    yield checks.check_advertised_address(setup)
     addresses = {name: address for name, address in setup.peers.items() if address}
-    yield from _some(checks.check_addresses(setup, hosts_of(addresses, _ANSWER_SECONDS)))
+    yield checks.check_addresses(setup, hosts_of(addresses, _ANSWER_SECONDS))
     addresses.pop(setup.name or "", None)
     answers = probe_members(addresses, setup.group, setup.keys, _ANSWER_SECONDS)
     yield checks.check_members(setup, answers)
     running = {name: addresses[name] for name, answer in answers.items() if answer.round_trip is not None}
-    yield from _some(check_dns(setup, running, _ANSWER_SECONDS))
-    yield from _some(checks.check_group(setup, answers))
+    yield check_dns(setup, running, _ANSWER_SECONDS)
+    yield checks.check_group(setup, answers)
     yield checks.check_software(setup)
-    yield from _some(checks.check_versions(setup))
+    yield checks.check_versions(setup)
     round_trip = max((answer.round_trip or 0.0 for answer in answers.values()), default=0.0)
     yield checks.check_timeouts(setup, disk, lag, round_trip)
     yield checks.check_voters(setup)
     yield checks.check_encryption(setup)
-    yield from _some(checks.check_descriptors(setup))
-    yield from _some(checks.check_metrics(setup, os.environ))
-    yield from _some(checks.check_framework(setup))
-
-
-def _some(finding: Finding | None) -> list[Finding]:
-    return [] if finding is None else [finding]
+    yield checks.check_descriptors(setup)
+    yield checks.check_metrics(setup, os.environ)
+    yield checks.check_framework(setup)
 
 
 def _check_settings(settings: Settings, setup: MemberSetup) -> Finding | None:

@@ -86,9 +86,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> Settings:
+def merged_settings(args: argparse.Namespace, environment: Mapping[str, str]) -> Settings:
     """Merge the settings from all sources. Raises ConfigurationError, naming the setting, if a value is invalid."""
-    settings = merge(*read(environment, _from_flags(args), args.config))
+    return merge(*read(environment, _from_flags(args), args.config))
+
+
+def settings_of(args: argparse.Namespace, environment: Mapping[str, str]) -> Settings:
+    """Like `merged_settings`, but also check that they suit a member."""
+    settings = merged_settings(args, environment)
     if not settings.data_dir:
         raise ConfigurationError(
             "data_dir is missing. The member needs a directory for its log. Pass --data-dir DIR, or set COORD_DATA_DIR."

@@ -15,6 +15,8 @@ _IS_RESTORING = """SELECT EXISTS (
     SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore')"""
 #: A restore adds the primary keys after it has loaded all rows.
 _IS_COMPLETE = "SELECT to_regclass('coord.log_pkey') IS NOT NULL"
+_MAY_CREATE = """SELECT coalesce(
+    has_schema_privilege(to_regnamespace('coord'), 'CREATE'), has_database_privilege(current_database(), 'CREATE'))"""
 _PRIVILEGES = """SELECT bool_and(has_table_privilege(t, p))
     FROM unnest(ARRAY['coord.log', 'coord.snapshot']) t, unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) p"""
 
@@ -24,6 +26,8 @@ class SchemaMissing(Unavailable):
 
     #: Why a new process would refuse to create the schema, with the remedy, or "".
     obstacle = ""
+    #: Whether the role has the privilege to create the schema and its tables.
+    may_create = True
 
 
 class SchemaIncomplete(Unavailable):
@@ -58,6 +62,7 @@ def _create(dialed: Dialed, address: Address, may_install: bool) -> None:
             "the schema coord is missing. Restore it, or restart the application to start an empty group"
         )
         missing.obstacle = obstacle
+        missing.may_create = bool(dialed.numbers(_MAY_CREATE)[0])
         raise missing
     # A new group would collide with the restored rows, and grant locks that are still held.
     if dialed.numbers(_IS_RESTORING)[0]:

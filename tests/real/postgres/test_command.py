@@ -121,6 +121,14 @@ def test_doctor_does_not_create_the_schema(postgres, empty_database):
     assert (code, found["database"]["mark"]) == (1, "wrong")
 
 
+def test_doctor_fails_if_the_role_cannot_create_the_schema(postgres, empty_database):
+    at = "--endpoints", f"postgresql://app@127.0.0.1:{postgres.port}/{empty_database}"
+    code, found = findings(*at)
+    assert code == 1 and "may not create it" in found["database"]["found"]
+    postgres.ask("CREATE SCHEMA coord AUTHORIZATION app", empty_database)
+    assert findings(*at)[0] == 0
+
+
 def test_flags_for_a_database_are_not_ignored(url, tmp_path):
     assert "must be a postgresql://" in error_line(
         2, "snapshot", "save", f"{tmp_path}/f", "--endpoints", f"ipc://{tmp_path}/a"

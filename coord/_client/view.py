@@ -88,6 +88,23 @@ class LockFacts(NamedTuple):
         return {slot: (end - self.time) / NANOSECONDS for slot, end in ends.items() if end > self.time}
 
 
+class SessionRow(NamedTuple):
+    """An open session."""
+
+    id: int
+    owner: str
+    #: Seconds.
+    ttl: float
+    #: Names of the locks that it holds, sorted.
+    locks: list[str]
+    #: Number of its lock requests that wait.
+    waiting: int
+    #: Number of its ephemeral keys.
+    keys: int
+    #: The background work that it takes, such as "schedules", "election leader" or "shards mail".
+    serves: list[str]
+
+
 class LeaderInfo(NamedTuple):
     """The leader of an election, according to the replicated state."""
 
@@ -188,6 +205,8 @@ class GroupView(Protocol):
         ...
 
     def lock(self, name: str, timeout: float | None = None) -> LockFacts: ...
+
+    def sessions(self, timeout: float) -> list[SessionRow]: ...
 
     def lock_names(self, prefix: str) -> list[str]:
         """Return the sorted names of the locks that are in use and start with `prefix`."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from itertools import islice
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
-from coord._client.view import LeaderRow, LockFacts
+from coord._client.view import LeaderRow, LockFacts, SessionRow
 from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
@@ -31,40 +31,25 @@ class QueriedState(Protocol):
     def group_time(self) -> int: ...
 
 
-class SessionRow(NamedTuple):
-    """An open session."""
-
-    id: int
-    owner: str
-    #: Seconds.
-    ttl: float
-    #: Names of the locks that it holds, sorted.
-    locks: list[str]
-    #: Number of its lock requests that wait.
-    waiting: int
-    #: Number of its ephemeral keys.
-    keys: int
-    #: The background work that it takes, such as "schedules", "election leader" or "shards mail".
-    serves: list[str]
-
-
 # ---------------------------------------------------------------------------------------------------------------------
 # Sessions.
 
 
 def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow]:
     """Return the open sessions, or the first `limit` of them."""
-    machine = replica.machine
-    rows = []
-    for session in islice(machine.sessions.values(), limit):
-        held = sorted(name for request, name in session.requests.items() if machine.locks.hold(session.id, request))
-        waiting = len(session.requests) - len(held)
-        owner, serves = shown(session.owner), _served_work(session.requests.values(), session.keys)
-        rows.append(SessionRow(session.id, owner, session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves))
-    return rows
+    return [session_row(replica.machine, id) for id in islice(replica.machine.sessions, limit)]
 
 
-def _served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
+def session_row(machine: Machine, id: int) -> SessionRow:
+    session = machine.sessions[id]
+    held = sorted(name for request, name in session.requests.items() if machine.locks.hold(id, request))
+    waiting = len(session.requests) - len(held)
+    serves = served_work(session.requests.values(), session.keys)
+    return SessionRow(id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves)
+
+
+def served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
+    """Return `SessionRow.serves` for a session that has requested `locks` and owns `keys`."""
     planner = ELECTION + shard_layout.PLANNER
     elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
     return [

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from coord._client.counters import Counters
+from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.transaction_table import INTENT, Decision
@@ -205,7 +206,7 @@ def _shard_set(summary: ShardSummary) -> dict[str, Any]:
     return {**summary._asdict(), "owners": owners, "owner_count": len(summary.owners)}
 
 
-def _session(session: queries.SessionRow) -> dict[str, Any]:
+def _session(session: SessionRow) -> dict[str, Any]:
     requests, serves = len(session.locks) + session.waiting, session.serves[:_REQUESTS_MAX]
     return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
 

@@ -22,7 +22,6 @@ from coord._client.remote.engine import Remote
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
 from coord._features.calls.config_writes import outcome
-from coord._features.calls.local_view import LocalView
 from coord._features.calls.member_view import MemberView
 from coord._features.calls.revocation import revoke
 from coord._features.checks import NAME_BYTES_MAX, check_name
@@ -289,7 +288,7 @@ def _revoke(request: ControlRequest, name: str, session: str, token: int, timeou
     return revoke(request.caller, name, int(session, 16), token, timeout)
 
 
-@_operation("sessions", needs=LocalView)
+@_operation("sessions")
 def _sessions(request: ControlRequest, timeout: float) -> None:
     request.send_pages(list_sessions(request.caller, timeout))
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import cast
 
-from coord._client.view import ConfigReader, GroupView, LockFacts
+from coord._client.view import ConfigReader, GroupView, LockFacts, SessionRow
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import Membership
 from coord._consensus.storage.directory import StoredIdentity
@@ -38,7 +38,7 @@ class StoredView:
     def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
         return [(name, queries.lock(self, name)) for name in names]
 
-    def sessions(self, timeout: float) -> list[queries.SessionRow]:
+    def sessions(self, timeout: float) -> list[SessionRow]:
         return queries.sessions(self)
 
 

@@ -35,6 +35,7 @@ from coord._client.reads import Read
 from coord._client.remote.session_state import SessionState
 from coord._client.session import OwnSession
 from coord._consensus.machine import command_checks, commands, fields, replies
+from coord._consensus.machine.sessions import ENDING
 from coord._consensus.wire.client_messages import GONE, HELD, WAITING
 from coord._consensus.wire.frame import Identity
 from coord._platform.logs import Log
@@ -405,6 +406,8 @@ def _execute(session: EtcdSession, locks: SessionLocks, payload: bytes) -> repli
     except commands.BadCommand as error:
         return replies.BAD_COMMAND, str(error)
     kind = command[0]
+    if kind == commands.PUT and command[fields.NAME].startswith(ENDING):
+        return replies.OK, session.end_other(command[fields.NAME].removeprefix(ENDING)), 1
     if kind in _WRITES:
         return config.ConfigWrite(session, command).run()
     if kind == commands.RENEW_KEY:

@@ -92,6 +92,15 @@ class EtcdSession:
         for lease in (*self._delays.values(), self.id):
             kv.revoke(self.gateway, lease, NO_DEADLINE)
 
+    def end_other(self, hex_id: str) -> int:
+        """Make a session expire, and return the revision. Without its key, the owner stops writing and renewing.
+
+        Revoking the lease instead would free the locks while their owner still trusts them.
+        """
+        self.claim()
+        delete = kv.delete(kv.one(self.layout.sessions + hex_id.encode()))
+        return kv.revision_of(self.gateway.call("kv/txn", kv.txn((), [delete]), NO_DEADLINE))
+
     def delay_lease(self, seconds: int) -> int:
         """Return a lease for lock-delay keys. Its TTL is `seconds` longer than the session's TTL."""
         if seconds not in self._delays:

@@ -5,7 +5,10 @@ A read therefore never returns older data than a previous read, regardless of wh
 
 from __future__ import annotations
 
+import json
 import time
+from base64 import b64decode
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -23,7 +26,7 @@ from coord._backends.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClai
 from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
 from coord._client.remote.subscriptions import KeyMirror, WatchSink
-from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, timeout_error
+from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, SessionRow, timeout_error
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
@@ -32,6 +35,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
+from coord._member.queries import served_work
 from coord._member.report import LockView
 from coord._platform.threads import copy_error
 from coord.errors import CoordError, IdentityError, Unavailable
@@ -178,6 +182,29 @@ class EtcdView(RefusingView):
         holders = [_hold(name, one) for one in state.holders.values()]
         queue = [_waiting(name, one) for one in state.queue.values()]
         return LockFacts(now, True, state.permits, holders, queue, delays)
+
+    def sessions(self, timeout: float) -> list[SessionRow]:
+        layout = self.layout
+        requests: defaultdict[int, list[HoldRecord | Waiting]] = defaultdict(list)
+        rows = []
+        with self.reading(timeout) as deadline:
+            pairs = kv.scan(self.gateway, kv.under(layout.sessions), deadline)[1]
+            owners = {pair.lease: json.loads(pair.value)["owner"] for pair in pairs if session_of(pair)}
+            for lock in self.all_locks(deadline)[1]:
+                claims: list[HoldRecord | Waiting] = [*lock.holders, *lock.queue]
+                for request in claims:
+                    requests[request.session].append(request)
+                    owners[request.session] = request.owner  # a session that is being ended has no key
+            for id, owner in owners.items():
+                lease = self.gateway.call("lease/timetolive", {"ID": str(id), "keys": True}, deadline)
+                attached = map(b64decode, lease.get("keys", ()))
+                keys = [layout.name(key) for key in attached if key.startswith(layout.config)]
+                held = sorted(one.name for one in requests[id] if isinstance(one, HoldRecord))
+                serves = served_work([one.name for one in requests[id]], keys)
+                if ttl := float(lease.get("grantedTTL", 0)):
+                    waiting = len(requests[id]) - len(held)
+                    rows.append(SessionRow(id, shown(owner), ttl, held, waiting, len(keys), serves))
+        return rows
 
     def lock_names(self, prefix: str) -> list[str]:
         with self.reading(None) as deadline:

@@ -9,13 +9,12 @@ from typing import NamedTuple
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
-from coord._client.view import HoldName, LockFacts, timeout_error
+from coord._client.view import HoldName, LockFacts, SessionRow, timeout_error
 from coord._client.watches import Watch
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import changes_of
 from coord._features.calls.caller import Caller
 from coord._features.calls.local_view import LocalView
-from coord._member import queries
 from coord.errors import Compacted, CoordError, IdentityError
 
 
@@ -91,7 +90,7 @@ class PostgresView(RefusingView, LocalView):
     def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
         return super().locks(names, self._catch_up(timeout))
 
-    def sessions(self, timeout: float) -> list[queries.SessionRow]:
+    def sessions(self, timeout: float) -> list[SessionRow]:
         return super().sessions(self._catch_up(timeout))
 
     def is_held(self, hold: HoldName, linearizable: bool, timeout: float | None) -> bool:

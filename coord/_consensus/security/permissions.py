@@ -79,6 +79,8 @@ class Permissions(NamedTuple):
             return "" if self.admin else f"transfer leadership or change the membership (requires {ADMIN})"
         if query == "report":
             return "" if "" in self.read else "read the status report (requires read access to all keys)"
+        if query == "sessions":
+            return "" if "" in self.read else "list the sessions (requires read access to all keys)"
         if query == "register" and len(arguments) > 2 and type(arguments[2]) is str:
             return (self._write if arguments[1] in WRITES else self._read)(arguments[2][1:])
         if query == "stem":

@@ -208,6 +208,7 @@ class QueryRequest:
       `coord._consensus.machine.lock_table.HoldRecord`, those in the queue the fields of `Waiting`, all with b"" as
       `value`. Delays are (slot, not before, not before for shared requests, owner).
     - "locks" (prefix, after): (names, whether there are more). In order, from the first above `after` on.
+    - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`. Needs protocol 6.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
     - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `GroupView`.

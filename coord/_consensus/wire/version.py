@@ -38,6 +38,7 @@ features: dict[str, int] = {
     "long holds": 5,
     "exact epochs": 6,
     "unsynced locks": 6,
+    "session list": 6,
 }
 
 

@@ -18,6 +18,7 @@ from coord._client.view import (
     LeaderInfo,
     LockFacts,
     PrefixCopy,
+    SessionRow,
     leader_info_of,
     too_stale,
 )
@@ -272,10 +273,10 @@ class LocalView(ABC):
 
     # -- not part of `GroupView`
 
-    def sessions(self, timeout: float) -> list[queries.SessionRow]:
+    def sessions(self, timeout: float) -> list[SessionRow]:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         self._await_data(deadline)
-        rows: list[queries.SessionRow] = loop.call(lambda: queries.sessions(self.copy), deadline - loop.clock())
+        rows: list[SessionRow] = loop.call(lambda: queries.sessions(self.copy), deadline - loop.clock())
         return rows
 
 

@@ -11,6 +11,7 @@ read locally.
 from __future__ import annotations
 
 import itertools
+import json
 import math
 import os
 import weakref
@@ -32,6 +33,7 @@ from coord._client.view import (
     LeaderInfo,
     LockFacts,
     PrefixCopy,
+    SessionRow,
     leader_info_of,
     timeout_error,
     too_stale,
@@ -363,6 +365,13 @@ class RemoteView:
             waiting - len(queue),
             tuple(cached),
         )
+
+    def sessions(self, timeout: float) -> list[SessionRow]:
+        deadline = self._caller.deadline(self._loop, timeout)
+        found: list[SessionRow] = []
+        while rows := self.query("sessions", found[-1].id if found else 0, timeout=timeout, deadline=deadline).value:
+            found += [SessionRow(*json.loads(row)) for row in rows]
+        return found
 
     def lock_names(self, prefix: str) -> list[str]:
         found: list[str] = []

@@ -59,7 +59,7 @@ ROW_BYTES = 64
 #: effect.
 _CALL_TIMEOUT_FRACTION = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
-_READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins"))
+_READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins", "sessions"))
 _GROUP_CHANGES = ("change", "transfer")
 #: The protocol version of 0.4.0, the only release that needs `HoldRecord.alias` to recognize a running job.
 _ALIAS_VERSION = 5
@@ -313,6 +313,17 @@ class QueryService:
         names = names[bisect_right(names, _text(after)) :]
         return OK, (tuple(names[: ROWS_MAX // 2]), len(names) > ROWS_MAX // 2)
 
+    def _sessions(self, pending: _Pending, after: object) -> Reply:
+        ids = sorted(self._replica.machine.sessions)
+        rows = []
+        room = PAGE_BYTES
+        for id in ids[bisect_right(ids, _number(after)) :][:ROWS_MAX]:
+            rows.append(json.dumps(queries.session_row(self._replica.machine, id)))
+            room -= len(rows[-1])
+            if room < 0:
+                break
+        return OK, tuple(rows)
+
     def _leader(self, pending: _Pending, name: object) -> Reply:
         return OK, queries.election_leader(self._replica, _text(name))
 
@@ -434,6 +445,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "range": QueryService._range,
     "lock": QueryService._lock,
     "locks": QueryService._locks,
+    "sessions": QueryService._sessions,
     "leader": QueryService._leader,
     "hold": QueryService._hold,
     "pins": QueryService._pins,

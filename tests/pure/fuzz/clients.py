@@ -86,6 +86,7 @@ _QUERIES: dict[str, list[Any]] = {
     "locks": ["", ""],
     **{name: [TRANSACTION] for name in ("pins", "transaction", "transactions", "decided")},
     "stem": [ONE],
+    "sessions": [0],
     "register": [1, 3, "rname", b"\x01", 0],
     "outcome": [1],
     "hold": ["jobs/1", ONE, 5, 9, False],

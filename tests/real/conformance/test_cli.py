@@ -209,7 +209,6 @@ def test_registers_and_decisions(here, cli, name):
     assert "does not exist" in cli("register", "get", name, code=1)
 
 
-@pytest.mark.not_on("connect")
 def test_sessions(here, cli, connect, name):
     with here.lock(name), here.party("workers"):
         (row,) = [row for row in cli.json("session", "ls") if int(row["session"], 16) == here.session.id]

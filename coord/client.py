@@ -90,30 +90,20 @@ class Client(Coordinator):
         name = plain(name)
         super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
         store, url = store_of(addresses) or (None, "")
+        backend = ClientBackend
         if store == "etcd":
             with loading("etcd"):
                 from coord._backends.etcd.backend import EtcdBackend, EtcdConfigMap
-            self._backend = EtcdBackend(
-                self, url, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
-            )
+            backend = EtcdBackend
             self.config = EtcdConfigMap(self._caller)
         elif store == "PostgreSQL":
             with loading("PostgreSQL"):
                 from coord._backends.postgres.backend import PostgresBackend
-            self._backend = PostgresBackend(
-                self, url, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
-            )
-        else:
-            self._backend = ClientBackend(
-                self,
-                check_addresses(addresses),
-                name=name,
-                cache=cache,
-                keys=keys,
-                home=home,
-                registry=registry,
-                metrics=metrics,
-            )
+            backend = PostgresBackend
+        addresses = [url] if store else check_addresses(addresses)
+        self._backend = backend(
+            self, addresses, name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
+        )
 
     @property
     def home(self) -> str | None:

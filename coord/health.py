@@ -245,7 +245,7 @@ def overview_of(health: Health, seconds: float) -> dict[str, Any]:
 
 def why_not_accepting(loop: Loop) -> str:
     """Return the reason why a member cannot accept connections, or "" if it can."""
-    reason = loop.transport.why_not_listening()
+    reason = loop.network.why_not_listening()
     return reason and f"the member cannot accept connections: {reason}"
 
 

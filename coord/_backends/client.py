@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Literal, cast
+from typing import Literal, cast
 
 from coord._backends.dns_seeds import DnsResolver, parse_dns
 from coord._backends.member_config import check_group
@@ -21,6 +21,7 @@ from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
+from coord._client.view import GroupView
 from coord._consensus.raft.membership import is_long, is_name
 from coord._consensus.security.keys import Keys, check_keys
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX, owner_of
@@ -106,6 +107,10 @@ class ClientBackend:
         self._addresses, self._cache, self._member_choice = tuple(addresses), _check_cache(cache), home
         self._registry: Registry | Unset | None = registry
         self._site = parse_metrics_address(metrics)
+        self._apply_arguments()
+
+    def _apply_arguments(self) -> None:
+        """Check and apply the arguments that have a special meaning for a subclass."""
 
     def _take_name(self, name: str | None) -> None:
         """Name the client, with a new instance number that distinguishes it from other clients of the same name."""
@@ -258,7 +263,7 @@ class ClientBackend:
         connection = self._view.remote.connection
         return connection.member_name if connection.selector.attached_address is not None else None
 
-    def _make_view(self, loop: Loop) -> Any:
+    def _make_view(self, loop: Loop) -> GroupView:
         return RemoteView(self._caller, loop, self._cache)
 
     def _await_attached(self, loop: Loop, deadline: float) -> bool:
@@ -303,8 +308,8 @@ class ClientBackend:
             self._caller.group,
             selector,
             self._caller.options,
-            send=loop.transport.send,
-            set_peers=loop.transport.set_peers,
+            send=loop.network.send,
+            set_peers=loop.network.set_peers,
             rng=rng,
             now=loop.clock(),
         )

@@ -27,6 +27,7 @@ from coord._client.engine import Engine
 from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._client.shared_thread import Guest, Iterations, share
+from coord._client.wakeups import Wakeups
 from coord._platform import logs, uwsgi
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
@@ -80,7 +81,7 @@ class Loop:
     def __init__(
         self,
         name: str,
-        transport: Transport,
+        transport: Transport | Wakeups,
         build: Callable[[Loop, random.Random], Engine],
         *,
         beat: float = _BEAT_SECONDS,
@@ -140,6 +141,12 @@ class Loop:
         #: `_shares`: the loop runs on the shared client thread, which outlives it. `_left`: its last iteration has run.
         self._shares = self._left = False
         self._bell = Bell()
+
+    @property
+    def network(self) -> Transport:
+        """The transport, in a group that has members."""
+        assert not isinstance(self.transport, Wakeups)
+        return self.transport
 
     # ----------------------------------------------------------------------------------------------------------------
     # Clocks and waiting, for other threads.

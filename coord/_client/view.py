@@ -8,6 +8,7 @@ block.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -242,47 +243,12 @@ class GroupView(Protocol):
         """
         ...
 
-    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        """Return the transaction ID prefix of `session` (None if it is not open) and the cluster protocol version."""
-        ...
-
-    def transaction(self, id: str, timeout: float) -> Row:
-        """Return the state of a transaction. The read is linearizable."""
-        ...
-
-    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
-        """Return a page of unfinished transactions. The read is linearizable."""
-        ...
-
-    def await_decision(self, id: str, deadline: float) -> bool:
-        """Block until the transaction is decided and no longer locks any keys. Return False if `deadline` passes."""
-        ...
-
-    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
-        """Run a register operation. Return its result and a function that waits for a late result.
-
-        The result is None if the operation is a write that may have been sent but got no response.
-        """
-        ...
-
     def saw(self, revision: int) -> None:
         """Record that a caller has seen the change at `revision`, so that later reads include that change."""
         ...
 
     def leader(self) -> str | None:
         """Return the name of the group's last known leader. Never blocks."""
-        ...
-
-    def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
-        """Return the group's leaders, oldest first, as (seconds since the election or None, term, name, reason)."""
-        ...
-
-    def transfer(self, to: str | None, timeout: float | None) -> None:
-        """Transfer leadership to `to`, or to the best follower. Raise Unavailable if the transfer fails."""
-        ...
-
-    def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
-        """Change the membership. Raises the same errors as `Cluster.add`."""
         ...
 
     def why_no_answer(self) -> str:
@@ -293,6 +259,48 @@ class GroupView(Protocol):
         """Return the error for a call that timed out after `seconds`. Set `unsent` if the call definitely had no
         effect."""
         ...
+
+
+class ConsensusView(ABC):
+    """The further operations of a view whose group has members. Get it from `Caller.consensus`."""
+
+    @abstractmethod
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        """Return the transaction ID prefix of `session` (None if it is not open) and the cluster protocol version."""
+
+    @abstractmethod
+    def transaction(self, id: str, timeout: float) -> Row:
+        """Return the state of a transaction. The read is linearizable."""
+
+    @abstractmethod
+    def transactions(self, after: str, timeout: float) -> Sequence[Row]:
+        """Return a page of unfinished transactions. The read is linearizable."""
+
+    @abstractmethod
+    def await_decision(self, id: str, deadline: float) -> bool:
+        """Block until the transaction is decided and no longer locks any keys. Return False if `deadline` passes."""
+
+    @abstractmethod
+    def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
+        """Run a register operation. Return its result and a function that waits for a late result.
+
+        The result is None if the operation is a write that may have been sent but got no response.
+        """
+
+    @abstractmethod
+    def leader(self) -> str | None: ...
+
+    @abstractmethod
+    def history(self, timeout: float | None) -> list[tuple[float | None, int, str, str]]:
+        """Return the group's leaders, oldest first, as (seconds since the election or None, term, name, reason)."""
+
+    @abstractmethod
+    def transfer(self, to: str | None, timeout: float | None) -> None:
+        """Transfer leadership to `to`, or to the best follower. Raise Unavailable if the transfer fails."""
+
+    @abstractmethod
+    def change(self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | None) -> None:
+        """Change the membership. Raises the same errors as `Cluster.add`."""
 
 
 class HoldName(NamedTuple):

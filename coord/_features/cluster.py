@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import time
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
+from coord._client.view import ConsensusView
 from coord._consensus.machine.sessions import ending_key
 from coord._consensus.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLACE, is_name
 from coord._features.calls.caller import Caller, HasCaller, caller_of
@@ -17,10 +17,6 @@ from coord._features.calls.status import LeaderChange, Member
 from coord._features.config_map import ConfigMap
 from coord.errors import ConfigurationError
 from coord.transports.address import parse_peer
-
-if TYPE_CHECKING:
-    from coord._client.view import GroupView
-
 
 #: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.
 _ENDING_SECONDS = 1200.0
@@ -157,11 +153,11 @@ class Cluster:
 
     # -- internal
 
-    def _view(self) -> GroupView:
+    def _view(self) -> ConsensusView:
         """Return the coordinator's view. Raises ClosedError or ForkedError if the coordinator is not running."""
         self._caller.require("cluster")
         self._caller.running_loop().check()
-        return self._caller.view
+        return self._caller.consensus("cluster")
 
     def _change(
         self, kind: str, name: str, address: str, learner: bool, force: bool, timeout: float | timedelta | None

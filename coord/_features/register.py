@@ -258,7 +258,7 @@ def _call(
     timeout, loop = caller.await_start(timeout), caller.running_loop()
     deadline = caller.deadline(loop, timeout)
     while True:
-        answer, later = caller.view.operate(kind, key, value, number, deadline)
+        answer, later = caller.consensus("registers").operate(kind, key, value, number, deadline)
         if answer is not None and answer[0] == OK:
             return read(answer)
         if answer is None or answer[0] == LOST:

@@ -95,7 +95,7 @@ class Control:
         try:
             if self._ending or (new := listener.renew()) is None:
                 return
-            self._loop.transport.forget(listener.socket.fileno())
+            self._loop.network.forget(listener.socket.fileno())
             listener.replace(new)
             if self._server is not None:
                 self._server.listener_changed()
@@ -107,11 +107,11 @@ class Control:
     def _watch(self, listener: Listener) -> None:
         descriptor = listener.socket.fileno()
         if descriptor >= 0:
-            self._loop.transport.watch(descriptor, partial(self._begin, listener, descriptor))
+            self._loop.network.watch(descriptor, partial(self._begin, listener, descriptor))
 
     def _begin(self, listener: Listener, descriptor: int) -> None:
         """Start a thread that creates the server. Called when the first command connects."""
-        self._loop.transport.forget(descriptor)
+        self._loop.network.forget(descriptor)
         with self._lock:
             if self._ending:
                 return

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, Literal, cast
+from typing import Any, cast
 
-from coord._backends.client import ClientBackend
 from coord._backends.etcd import kv
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.engine import EtcdEngine
@@ -15,20 +13,17 @@ from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
 from coord._backends.etcd.report import etcd_report
 from coord._backends.etcd.view import EtcdReader, EtcdView
-from coord._backends.etcd.workers import Wakeups
+from coord._backends.etcd.workers import GatewayWakeups
 from coord._backends.metric_readers import ClientReader
+from coord._backends.store_backend import StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
-from coord._consensus.security.keys import Keys
 from coord._features.calls.config_writes import Entry, check_prefix
 from coord._features.calls.status import Status
 from coord._features.config_map import ConfigMap
-from coord._features.coordinator import Coordinator
 from coord.errors import Unsupported
 from coord.health import PROBE_SECONDS, Health
-from coord.metrics.default_registry import Registry
 from coord.metrics.families import Sample
-from coord.transports.base import Transport
 
 
 class _EtcdMetricsReader(ClientReader):
@@ -39,36 +34,22 @@ class _EtcdMetricsReader(ClientReader):
         return sample
 
 
-class EtcdBackend(ClientBackend):
+class EtcdBackend(StoreBackend):
     """Implements `coord._features.backend.Backend` for a group that is stored in etcd."""
 
     _reader_class = _EtcdMetricsReader
 
-    def __init__(
-        self,
-        coordinator: Coordinator,
-        address: str,
-        *,
-        name: str | None,
-        cache: Sequence[str],
-        keys: Keys | None,
-        home: Literal["any", "leader"],
-        registry: Registry | None = None,
-        metrics: int | str | None = None,
-    ) -> None:
-        super().__init__(
-            coordinator, (), name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
-        )
-        if keys is not None or cache or home != "any":
+    def _apply_arguments(self) -> None:
+        if self._keys is not None or self._cache or self._member_choice != "any":
             raise Unsupported(
                 "keys=, cache= and home= are not supported on etcd. Nothing was started. Put the login and "
                 "certificates in the address, and use config.watch to keep a local copy."
             )
         self._options = self._caller.options
-        self._address = parse(address)
+        self._address = parse(self._addresses[0])
         self._gateway = self._make_gateway()
         self._layout = Layout(self._caller.group)
-        self._caller.unsupported = EtcdView.unsupported
+        self._refuse_member_features("etcd", "Manage etcd's members with etcdctl.")
         self._caller.writes_serially = True
 
     def status(self) -> Status:
@@ -80,24 +61,7 @@ class EtcdBackend(ClientBackend):
         loop, view = self._caller.running_loop(), cast(EtcdView, self._caller.view)
         with view.reading(None) as deadline:
             answer = view.probe(deadline)
-        revision = kv.revision_of(answer)
-        return Status(
-            name=self._caller.name,
-            group=self._caller.group,
-            cluster_id=loop.engine.identity.cluster_id,
-            role="client",
-            term=kv.term_of(answer),
-            leader=None,
-            commit_index=revision,
-            applied_index=revision,
-            last_index=revision,
-            first_index=0,
-            state_hash="",
-            members=(),
-            quorum_ok=True,
-            loop_lag=loop.lag,
-            started_at=loop.started_at,
-        )
+        return self._status(loop, kv.term_of(answer), kv.revision_of(answer), state_hash="", quorum_ok=True)
 
     @property
     def home(self) -> str | None:
@@ -115,12 +79,12 @@ class EtcdBackend(ClientBackend):
     def _make_loop(self) -> Loop:
         # A stop or a failed start closes the gateway, and a forked child must not use its connections or locks.
         self._gateway = gateway = self._make_gateway()
-        wakeups = Wakeups(gateway)
+        wakeups = GatewayWakeups(gateway)
 
         def build(loop: Loop, rng: random.Random) -> EtcdEngine:
             return EtcdEngine(loop, gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
 
-        return Loop(self._caller.name, cast(Transport, wakeups), build, beat=self._options.keepalive)
+        return Loop(self._caller.name, wakeups, build, beat=self._options.keepalive)
 
     def _make_view(self, loop: Loop) -> GroupView:
         return EtcdView(self._caller, loop, self._gateway, self._layout)

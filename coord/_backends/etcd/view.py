@@ -23,7 +23,6 @@ from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.gateway import Gateway, Json
 from coord._backends.etcd.layout import Layout, from_etcd, record_of, session_of
 from coord._backends.etcd.lock_state import EXCLUSIVE, TAKEN, ClaimKey, LockClaim, LockState
-from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
 from coord._client.remote.subscriptions import KeyMirror, WatchSink
 from coord._client.view import ConfigReader, HoldName, LeaderInfo, LockFacts, PrefixCopy, SessionRow, timeout_error
@@ -44,10 +43,8 @@ from coord.errors import CoordError, IdentityError, Unavailable
 _POLL_SECONDS = 0.1
 
 
-class EtcdView(RefusingView):
+class EtcdView:
     """Implements `coord._client.view.GroupView`."""
-
-    unsupported = unsupported_on("etcd", "Manage etcd's members with etcdctl.")
 
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop

@@ -5,17 +5,17 @@ from __future__ import annotations
 import queue
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.retry import backoff
 from coord._client.loop import Loop
+from coord._client.wakeups import Wakeups
 from coord._platform.logs import Log
 from coord._platform.shutdown import is_exiting
 from coord._platform.threads import awaited
-from coord.transports.poller import Poller
 
 _log = Log("coord.net")
 
@@ -153,16 +153,12 @@ class Lane:
             self._start_next()
 
 
-class Wakeups:
-    """Implements the part of the `Transport` interface that a `Loop` uses. It never receives frames. Instead, worker
-    threads post their results, and watches register their sockets with `poller`."""
+class GatewayWakeups(Wakeups):
+    """Closes the gateway when the loop ends."""
 
     def __init__(self, gateway: Gateway) -> None:
-        self._gateway, self.poller = gateway, Poller()
-        self.wake, self.poll = self.poller.wake, self.poller.poll
-
-    def start(self) -> None:
-        """Do nothing, because connections are opened on demand."""
+        super().__init__()
+        self._gateway = gateway
 
     def close(self) -> None:
         self._gateway.close()
@@ -171,12 +167,3 @@ class Wakeups:
     def abandon(self) -> None:
         self._gateway.abandon()
         self.poller.abandon()
-
-    def receive(self, limit: int) -> list[Any]:
-        return []
-
-    def events(self) -> list[Any]:
-        return []
-
-    def dropped(self) -> Mapping[str, int]:
-        return {}

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
-from typing import Literal, cast
+from typing import cast
 
-from coord._backends.client import ClientBackend
 from coord._backends.own_process import publish_during
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
@@ -15,45 +13,28 @@ from coord._backends.postgres.link import stall_seconds
 from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import PostgresView
+from coord._backends.store_backend import StoreBackend
 from coord._client.loop import Loop
 from coord._client.outage import Outage
-from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Status
-from coord._features.coordinator import Coordinator
 from coord.errors import Unsupported
 from coord.health import Health
-from coord.metrics.default_registry import Registry
-from coord.transports.base import Transport
 
 
-class PostgresBackend(ClientBackend):
+class PostgresBackend(StoreBackend):
     """Implements `coord._features.backend.Backend` for a group that is stored in PostgreSQL."""
 
-    def __init__(
-        self,
-        coordinator: Coordinator,
-        address: str,
-        *,
-        name: str | None,
-        cache: Sequence[str],
-        keys: Keys | None,
-        home: Literal["any", "leader"],
-        registry: Registry | None = None,
-        metrics: int | str | None = None,
-    ) -> None:
+    def _apply_arguments(self) -> None:
         # Every key is read from a local copy, so `cache` needs nothing more.
-        super().__init__(
-            coordinator, (), name=name, cache=cache, keys=keys, home=home, registry=registry, metrics=metrics
-        )
-        if keys is not None or home != "any":
+        if self._keys is not None or self._member_choice != "any":
             raise Unsupported(
                 "keys= and home= are not supported on PostgreSQL. Nothing was started. Put the login and the TLS "
                 "options in the address."
             )
-        self._address = parse(address)
+        self._address = parse(self._addresses[0])
         #: Shared by the engines, because each attempt to start has a new one.
         self._outage = Outage("PostgreSQL")
-        self._caller.unsupported = PostgresView.unsupported
+        self._refuse_member_features("PostgreSQL", "The group has no members.")
 
     def status(self) -> Status:
         """Return the status of this process's copy. It lists no leader and no members."""
@@ -62,30 +43,15 @@ class PostgresBackend(ClientBackend):
         index, digest = loop.call(
             lambda: (engine.machine.applied_index, engine.machine.state_hash), caller.default_timeout
         )
-        return Status(
-            name=caller.name,
-            group=caller.group,
-            cluster_id=engine.identity.cluster_id,
-            role="client",
-            term=TERM,
-            leader=None,
-            commit_index=index,
-            applied_index=index,
-            last_index=index,
-            first_index=0,
-            state_hash=f"{digest:016x}",
-            members=(),
-            quorum_ok=engine.can_send,
-            loop_lag=loop.lag,
-            started_at=loop.started_at,
-        )
+        return self._status(loop, TERM, index, state_hash=f"{digest:016x}", quorum_ok=engine.can_send)
 
     @property
     def home(self) -> str | None:
         """The host and port of the server that this client is using, or None while it is not connected."""
         loop = self._caller.running_loop()
         loop.check()
-        connection = cast(Connection, loop.transport)
+        connection = loop.transport
+        assert isinstance(connection, Connection)
         return connection.server if connection.is_open else None
 
     def health(self) -> Health:
@@ -115,7 +81,7 @@ class PostgresBackend(ClientBackend):
                 publish_during(loop, engine.own.instance)
             return engine
 
-        return Loop(caller.name, cast(Transport, connection), build, beat=caller.options.keepalive)
+        return Loop(caller.name, connection, build, beat=caller.options.keepalive)
 
     def _make_view(self, loop: Loop) -> PostgresView:
         return PostgresView(self._caller, loop)

@@ -1,11 +1,10 @@
-"""One non-blocking libpq connection. It implements `Link`, and the part of `Transport` that a `Loop` uses."""
+"""One non-blocking libpq connection. It implements `Link` and `Wakeups`."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import psycopg
 
@@ -15,11 +14,11 @@ from coord._backends.postgres.dialing import Dialed
 from coord._backends.postgres.installation import SchemaIncomplete, SchemaMissing
 from coord._backends.postgres.link import Fetch, Fetched, Page, Read
 from coord._backends.postgres.login import Login, describe, log_in
+from coord._client.wakeups import Wakeups
 from coord._platform.logs import Log
 from coord._platform.polling import READABLE, WRITABLE
 from coord._platform.sockets import close_duplicate, duplicate
 from coord.errors import CoordError, Unavailable
-from coord.transports.poller import Poller
 
 _log = Log("coord.net")
 
@@ -30,12 +29,13 @@ def _carries_commands(request: Read | Fetch | None) -> bool:
     return isinstance(request, Read) and bool(request.body) and not request.begins_epoch
 
 
-class Connection:
+class Connection(Wakeups):
     def __init__(self, address: Address, group: str, seconds: float) -> None:
         """Create a closed connection. The server ends each request within `seconds`."""
+        super().__init__()
         self._seconds = seconds
-        self._address, self._group, self._poller = address, sql.literal(group), Poller()
-        self.wake, self.poll = self._poller.wake, self._poller.poll
+        self._address = address
+        self._group = sql.literal(group)
         self.problem, self.server = "this process has not connected yet", ""
         self.refusal: CoordError | None = None
         self.notified = self.listens = self.has_recovered = False
@@ -90,7 +90,7 @@ class Connection:
         except OSError as error:
             self.drop(str(error))
         else:
-            self._poller.watch(self._fd, self._on_ready)
+            self.poller.watch(self._fd, self._on_ready)
 
     def send(self, request: Read | Fetch) -> None:
         assert self._open is not None, "not connected"
@@ -116,7 +116,7 @@ class Connection:
         self._open = self._request = self._response = None
         self._is_writing = False
         if self._fd >= 0:
-            self._poller.forget(self._fd)
+            self.poller.forget(self._fd)
             close_duplicate(self._fd)
             self._fd = -1
         if dialed is not None:
@@ -125,7 +125,7 @@ class Connection:
     def _flush(self, dialed: Dialed) -> None:
         if (is_writing := bool(dialed.connection.pgconn.flush())) != self._is_writing:
             self._is_writing = is_writing
-            self._poller.watch(self._fd, self._on_ready, READABLE | (WRITABLE if is_writing else 0))
+            self.poller.watch(self._fd, self._on_ready, READABLE | (WRITABLE if is_writing else 0))
 
     def _on_ready(self) -> None:
         assert self._open is not None, "not connected"
@@ -158,28 +158,17 @@ class Connection:
                     self._flush(dialed)
         return results.is_complete
 
-    # -- `Transport`
-
-    def start(self) -> None:
-        """Do nothing, because the engine dials."""
+    # -- `Wakeups`
 
     def close(self) -> None:
         self._is_closed = True
         self.drop("this process has stopped")
-        self._poller.close()
+        self.poller.close()
 
     def abandon(self) -> None:
-        self._poller.abandon()
+        self.poller.abandon()
         if self._open is not None and not self._open.connection.closed:
             # Closing sends a Terminate message, which must not reach the parent's server process.
             with open(os.devnull) as null:
                 os.dup2(null.fileno(), self._open.connection.pgconn.socket, inheritable=False)
         self.drop("this process was forked")
-
-    def receive(self, limit: int = 0) -> list[Any]:
-        return []
-
-    events = receive
-
-    def dropped(self) -> dict[str, int]:
-        return {}

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from coord._backends.postgres.engine import PostgresEngine
-from coord._backends.refusals import RefusingView, unsupported_on
 from coord._client.loop import Loop
 from coord._client.view import HoldName, LockFacts, SessionRow, timeout_error
 from coord._client.watches import Watch
@@ -26,10 +25,8 @@ class _Position(NamedTuple):
     store: ConfigStore
 
 
-class PostgresView(RefusingView, LocalView):
+class PostgresView(LocalView):
     """Implements `GroupView`. An uncontended lock sends no notification, so reads of locks first catch up."""
-
-    unsupported = unsupported_on("PostgreSQL", "The group has no members.")
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)

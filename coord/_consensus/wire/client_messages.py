@@ -211,7 +211,7 @@ class QueryRequest:
     - "sessions" (after): a page of `SessionRow`s as JSON, in order, whose ids are above `after`. Needs protocol 6.
     - "leader" (lock): the holder of an election's lock: (owner, token, value, for how long it has held it), or None.
     - "hold" (lock, session, request, token, shared): whether exactly this hold exists.
-    - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `GroupView`.
+    - "pins" (lock), "stem" (session), "transaction" (id), "transactions" (after): as in `_client.view`.
     - "decided" (id): None, once that transaction is no longer an intent.
     - "register" (ticket, kind, key, value, number): the result of that `RegisterCall`.
     - "outcome" (ticket): the result of an earlier register write.

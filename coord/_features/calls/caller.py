@@ -16,7 +16,7 @@ from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, runtime_c
 from coord._client.conditions import RESPONSE_SECONDS
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
-from coord._client.view import ConfigReader, GroupView
+from coord._client.view import ConfigReader, ConsensusView, GroupView
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
 from coord._features.calls import steps
@@ -349,6 +349,12 @@ class Caller:
         """Raise Unsupported if the backend lacks `feature`."""
         if feature in self.unsupported:
             raise Unsupported(self.unsupported[feature])
+
+    def consensus(self, feature: Feature) -> ConsensusView:
+        """Return the view for a feature that needs members. Raise Unsupported if the group has none."""
+        if not isinstance(self.view, ConsensusView):
+            raise Unsupported(self.unsupported[feature])
+        return self.view
 
     def deadline(self, loop: Loop, timeout: float | timedelta | None) -> float:
         return loop.clock() + self._seconds(timeout)

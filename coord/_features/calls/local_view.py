@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from coord._client.view import (
     ConfigReader,
@@ -23,7 +23,6 @@ from coord._client.view import (
     too_stale,
 )
 from coord._client.watches import Event, Watch
-from coord._consensus.machine import transaction_rows
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
 from coord._features.calls.caller import Caller
@@ -38,8 +37,6 @@ if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 _log = Log("coord.config")
-
-T = TypeVar("T")
 
 #: A watch with more initial keys than `_LARGE_WATCH_KEYS` prepares them on the caller's thread. It makes up to
 #: `_PRESENT_TRIES` attempts if snapshots replace the state in the meantime.
@@ -236,24 +233,6 @@ class LocalView(ABC):
 
     def pins(self, name: str) -> Sequence[tuple[str, int, bool]]:
         return self.copy.machine.locks.pins(name)
-
-    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
-        return queries.transaction_stem(self.copy, session, self.copy.identity.group_number)
-
-    def transaction(self, id: str, timeout: float) -> transaction_rows.Row:
-        return self._confirmed(lambda: queries.transaction(self.copy, id), timeout)
-
-    def transactions(self, after: str, timeout: float) -> Sequence[transaction_rows.Row]:
-        return self._confirmed(lambda: queries.unfinished_transactions(self.copy, after), timeout)
-
-    def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
-        deadline = self._loop.clock() + timeout
-        self._caller.confirm_reads(timeout)
-        found: T = self._loop.call(read, deadline - self._loop.clock())
-        return found
-
-    def await_decision(self, id: str, deadline: float) -> bool:
-        return bool(self._loop.when(lambda: queries.is_decided(self.copy, id) or None, deadline))
 
     def saw(self, revision: int) -> None:  # noqa: B027
         """Do nothing. A member replies to a command after applying it, so the local copy already includes it."""

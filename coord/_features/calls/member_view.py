@@ -2,27 +2,47 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import cached_property, partial
+from typing import TypeVar
 
-from coord._client.view import (
-    Answered,
-    Later,
-    timeout_error,
-)
+from coord._client.view import Answered, ConsensusView, Later, timeout_error
+from coord._consensus.machine import transaction_rows
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
 from coord._features.calls.local_view import LocalView
+from coord._member import queries
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import Replica, member_of
 from coord._platform.threads import copy_error
 from coord.errors import CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
 
+T = TypeVar("T")
 
-class MemberView(LocalView):
+
+class MemberView(LocalView, ConsensusView):
     """Implements `GroupView` on a member."""
 
     @cached_property
     def copy(self) -> Replica:
         return member_of(self._loop)
+
+    def stem(self, session: int, timeout: float) -> tuple[str | None, int]:
+        return queries.transaction_stem(self.copy, session, self.copy.identity.group_number)
+
+    def transaction(self, id: str, timeout: float) -> transaction_rows.Row:
+        return self._confirmed(lambda: queries.transaction(self.copy, id), timeout)
+
+    def transactions(self, after: str, timeout: float) -> Sequence[transaction_rows.Row]:
+        return self._confirmed(lambda: queries.unfinished_transactions(self.copy, after), timeout)
+
+    def _confirmed(self, read: Callable[[], T], timeout: float) -> T:
+        deadline = self._loop.clock() + timeout
+        self._caller.confirm_reads(timeout)
+        found: T = self._loop.call(read, deadline - self._loop.clock())
+        return found
+
+    def await_decision(self, id: str, deadline: float) -> bool:
+        return bool(self._loop.when(lambda: queries.is_decided(self.copy, id) or None, deadline))
 
     def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
         loop = self._loop

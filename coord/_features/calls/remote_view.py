@@ -28,6 +28,7 @@ from coord._client.remote.subscriptions import BEGINNING, KeyMirror, KeySubscrip
 from coord._client.view import (
     Answered,
     ConfigReader,
+    ConsensusView,
     HoldName,
     Later,
     LeaderInfo,
@@ -94,7 +95,7 @@ class Position(NamedTuple):
     stream: KeySubscription
 
 
-class RemoteView:
+class RemoteView(ConsensusView):
     """Implements `coord._client.view.GroupView` for a client, by querying the attached member."""
 
     def __init__(self, caller: Caller, loop: Loop, caches: Sequence[str]) -> None:

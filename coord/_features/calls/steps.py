@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from coord._client.loop import Loop
 from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord._client.reads import Read
-from coord._client.view import GroupView
+from coord._client.view import ConsensusView
 from coord._consensus.machine.replies import DENIED, intent_in
 from coord._platform.threads import Waiter, copy_error
 from coord.errors import CoordError
@@ -50,9 +50,9 @@ InlineWrite = Callable[[Loop, Proposal, float], Any]
 class RequestSender(Protocol):
     """The part of `coord._features.calls.caller.Caller` that these steps use."""
 
-    view: GroupView
     default_timeout: float
 
+    def consensus(self, feature: Literal["transactions"]) -> ConsensusView: ...
     def deadline(self, loop: Loop, timeout: float | None) -> float: ...
     def read_deadline(self, loop: Loop, timeout: float | None) -> float: ...
     def require_time(self, timeout: float | None) -> None: ...
@@ -130,7 +130,8 @@ def write(
         replies.append(reply)
         if not retry or reply[0] != DENIED:
             return
-        if not (yield partial(caller.view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
+        view = caller.consensus("transactions")
+        if not (yield partial(view.await_decision, intent_in(reply), deadline)) or loop.clock() >= deadline:
             return
 
 

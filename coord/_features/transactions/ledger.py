@@ -54,7 +54,8 @@ class TransactionLedger:
         caller.await_session(deadline)
         while (known := self._stem)[0] != (session := loop.engine.numbering.session):
             if loop.engine.own.is_open:
-                stem, version = caller.view.stem(session, max(_BATCH_SECONDS, deadline - loop.clock()))
+                seconds = max(_BATCH_SECONDS, deadline - loop.clock())
+                stem, version = caller.consensus("transactions").stem(session, seconds)
                 if stem is not None and active("transactions", version):
                     self._stem = session, stem
                     continue

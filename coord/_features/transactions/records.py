@@ -78,19 +78,19 @@ class TransactionRecords:
         """Return whether the transaction is known to have started in another group. Unlike `is_ours`, this method does
         not wait for a session or raise an error. It returns False if the origin cannot be determined."""
         with suppress(CoordError):
-            stem = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[0]
+            stem = self.caller.consensus("transactions").stem(self.ledger.loop.engine.numbering.session, self.left)[0]
             return stem is not None and commands.fits(id, commands.TRANSACTION_ID) and id[:16] != stem[:16]
         return False
 
     def can_report(self) -> bool:
         """Return whether the cluster protocol version supports reporting in-doubt branches."""
-        version = self.caller.view.stem(self.ledger.loop.engine.numbering.session, self.left)[1]
+        version = self.caller.consensus("transactions").stem(self.ledger.loop.engine.numbering.session, self.left)[1]
         return active("reported branches", version)
 
     def status(self, id: str) -> TransactionStatus:
         if not commands.fits(id, commands.TRANSACTION_ID):
             raise ValueError(f"{id!r:.100} is not a valid transaction ID. An ID looks like 5f3a9c0e12b7d481-17-3.")
-        found = _status(self.caller.view.transaction(id, self.left))
+        found = _status(self.caller.consensus("transactions").transaction(id, self.left))
         # Without a record, these states follow from the numbers in the id, which mean nothing in another group's id.
         is_inferred = found.state in (UNDECIDED, IN_DOUBT) and not found.pending
         return TransactionStatus(id, FORGOTTEN) if is_inferred and not self.is_ours(id) else found
@@ -98,7 +98,7 @@ class TransactionRecords:
     def unfinished(self) -> list[TransactionStatus]:
         found: list[TransactionStatus] = []
         while True:
-            page = self.caller.view.transactions(found[-1].id if found else "", self.left)
+            page = self.caller.consensus("transactions").transactions(found[-1].id if found else "", self.left)
             found += map(_status, page)
             if len(page) < PAGE_ROWS:
                 return found

@@ -55,6 +55,8 @@ HOLDS_MAX = 48
 _POLL_SECONDS = 1.0
 #: Seconds that `--timeout 0` waits for the group's response; less than the command waits for this member.
 _TRY_SECONDS = 4.0
+#: Seconds to find out why a lock was not granted; less than the command waits after its timeout.
+_EXPLAIN_SECONDS = 3.5
 #: Seconds to wait for the rest of a partial frame.
 _FRAME_SECONDS = 1.0
 #: The command is notified only when its lease has been extended by more than this many seconds.
@@ -185,6 +187,8 @@ class _CommandHold:
         self._loop.check()
         self._connection = connection
         self._lock = lock
+        #: The session and the id of the request, after it has waited.
+        self._queued = (0, 0)
         #: Whether the lock-delay is too short to cover the rest of the lease if the lock is lost.
         self.undelayed = False
         #: With `done`, this makes the object a waiter for `Acquisition`.
@@ -253,6 +257,7 @@ class _CommandHold:
                 self._send(WAITING, reported := holder)
             if self._wait_for_release_request(min(_POLL_SECONDS, max(0.0, deadline - clock()))):
                 raise _Withdrawn
+        self._queued = (request.session, request.id)
         return request.notified
 
     def _holder(self, request: LockRequest) -> str:
@@ -261,19 +266,24 @@ class _CommandHold:
         This request can appear as the holder before it is notified, because grants are delivered at the end of a loop
         iteration.
         """
-        holders = self._caller.view.lock(request.name).holders
+        try:
+            holders = self._caller.view.lock(request.name, _POLL_SECONDS).holders
+        except Unavailable:
+            return ""  # the request outlasts an outage
         own = any((holder.session, holder.request) == (request.session, request.id) for holder in holders)
         return repr(shown(holders[0].owner)) if holders and not own else ""
 
     def _not_granted(self) -> CommandError:
         """Return an error that explains why the lock was not granted in time."""
         what, name = self._lock.label, self._lock.name
-        info = describe(name, self._caller.view.lock(name))
         if not has_quorum(self._caller):
             return CommandError(f"{what} was not granted in time: the group has no quorum", NO_QUORUM)
         if notice := gate_notice(self._caller):
             return CommandError(f"{what} was not granted in time. {notice}", NO_QUORUM)
-        if info is None:
+        facts = self._caller.view.lock(name, _EXPLAIN_SECONDS)
+        # The withdrawal of this request may still be in flight.
+        others = [one for one in facts.queue if (one.session, one.request) != self._queued]
+        if (info := describe(name, facts._replace(queue=others))) is None:
             return CommandError(f"{what} was not granted in time, although it is now free", TIMEOUT)
         holders = ", ".join(
             f"{holder['owner']!r} (token {holder['token']}, for {holder['held_s']:.1f} s)" for holder in info["holders"]

@@ -1,0 +1,113 @@
+"""Commands that reach their group over the network: outages, long listings, older members, and `doctor`."""
+
+from __future__ import annotations
+
+import json
+import queue
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+
+from cli.deployments import Group, Servers
+from cli.harness import error_line, parsed, run
+from coord._backends.control import held_locks
+from coord._backends.etcd.view import EtcdView
+from coord._consensus.security.permissions import Permissions
+from coord._consensus.wire import version
+from coord._member.clients import queries
+from coord.cli import in_process
+from coord.errors import Unavailable
+from support.ports import free_port
+from support.waiting import MAX_WAIT
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with Servers() as servers:
+        yield servers
+
+
+@pytest.fixture
+def etcd(servers):
+    with ExitStack() as stack:
+        yield Group("etcd", servers, stack)
+
+
+@pytest.fixture
+def members():
+    with ExitStack() as stack:
+        yield Group("client", None, stack)
+
+
+def test_a_command_keeps_waiting_while_the_holder_cannot_be_read(etcd, monkeypatch):
+    reads = queue.SimpleQueue()
+
+    def fail(view, name, timeout=None):
+        reads.put(name)
+        raise Unavailable("etcd is not responding")
+
+    hold = etcd.here.lock("l").acquire()
+    monkeypatch.setattr(EtcdView, "lock", fail)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(lambda: (reads.get(timeout=MAX_WAIT), hold.release()))
+        done = run("lock", "run", "l", *etcd.flags, "--", "true")
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_timeout_without_a_quorum_is_reported_without_a_read(etcd, monkeypatch):
+    def fail(view, name, timeout=None):
+        raise Unavailable("etcd is not responding")
+
+    monkeypatch.setattr(EtcdView, "lock", fail)
+    monkeypatch.setattr(held_locks, "has_quorum", lambda caller: False)
+    with etcd.here.lock("l"):
+        assert "has no quorum" in error_line(3, "lock", "run", "l", "--no-wait", *etcd.flags, "--", "true")
+
+
+def test_a_command_does_not_count_itself_as_waiting(etcd, monkeypatch):
+    read = EtcdView.lock
+    queued = []
+
+    def read_before_the_withdrawal(view, name, timeout=None):
+        facts = read(view, name)
+        queued[:] = facts.queue or queued
+        return facts._replace(queue=queued)
+
+    monkeypatch.setattr(EtcdView, "lock", read_before_the_withdrawal)
+    monkeypatch.setattr(held_locks, "_POLL_SECONDS", 0.05)
+    monkeypatch.setattr(in_process, "_START_SECONDS_MIN", MAX_WAIT)
+    with etcd.here.lock("l"):
+        assert "waiting" not in error_line(5, "lock", "run", "l", "--timeout", "0.5", *etcd.flags, "--", "true")
+
+
+def test_an_ended_session_on_etcd_keeps_its_locks_until_its_lease_expires(etcd):
+    _hold = etcd.here.lock("l", lock_delay=0).acquire()
+    etcd.here.config.put("k", 1, ephemeral=True)
+    (row,) = parsed("session", "end", "web", *etcd.flags)
+    assert (row["locks"], row["keys"]) == (["l"], 1)
+    etcd.here.config["other"] = 1  # the owner notices at its next write
+    assert etcd.here.session.id != int(row["session"], 16)
+    assert row in parsed("session", "ls", *etcd.flags)
+
+
+def test_a_client_lists_sessions_in_pages_and_only_with_protocol_6(members, monkeypatch):
+    monkeypatch.setattr(queries, "PAGE_BYTES", 1)
+    with members.here.lock("a"), members.connect("other").lock("b"):
+        held = [(row["owner"], row["locks"]) for row in parsed("session", "ls", *members.flags) if row["locks"]]
+    assert held == [("other", ["b"]), ("web", ["a"])]
+    monkeypatch.setitem(version.features, "session list", version.NEWEST + 1)
+    assert "needs a member" in error_line(2, "session", "ls", *members.flags)
+
+
+def test_listing_sessions_needs_read_access_to_all_keys():
+    assert Permissions(("app/",), (), ("",), False).denies_query("sessions", (0,))
+    assert not Permissions(("",), (), (), False).denies_query("sessions", (0,))
+
+
+@pytest.mark.parametrize(("scheme", "check", "mark"), [("etcd", "group", "wrong"), ("tcp", "settings", "ok")])
+def test_doctor_prefers_a_data_directory_only_to_the_endpoints_of_members(scheme, check, mark, tmp_path, monkeypatch):
+    monkeypatch.setattr(in_process, "_START_SECONDS", 0.1)
+    variables = {"COORD_ENDPOINTS": f"{scheme}://127.0.0.1:{free_port()}", "COORD_DATA_DIR": str(tmp_path)}
+    first = json.loads(run("doctor", "--seconds", "0.05", "-o", "json", **variables).stdout)["findings"][0]
+    assert (first["check"], first["mark"]) == (check, mark)

@@ -503,4 +503,9 @@ def test_release_takes_all_locks_from_a_worker_that_hangs(group):
 def test_the_program_ends_before_another_holder_gets_the_lock(takeovers, deployment, ending):
     for name, takeover in zip(HOLDERS, takeovers(deployment, ending), strict=True):
         assert takeover.was_gone.result(LONG_WAIT), name
-        assert takeover.command.wait() == (-signal.SIGKILL if ending == "killed" else 128 + signal.SIGKILL), name
+        code = takeover.command.wait()
+        if ending == "killed":
+            assert code == -signal.SIGKILL, name
+        else:
+            # `once run` cannot write after its session has ended, which happens at once on etcd.
+            assert code == (1 if "could not be recorded" in takeover.command.errors else 128 + signal.SIGKILL), name

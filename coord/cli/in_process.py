@@ -7,6 +7,7 @@ import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.control.client import ControlClient
@@ -63,19 +64,19 @@ def start_client(settings: Settings, timeout: float | None) -> Client:
         backend.is_watched = False
         return client
 
-    return start_within_limit(make, timeout, Options().session_ttl)
+    return start_within_limit(make, timeout, Options())
 
 
-def start_within_limit(make: Callable[[Options], Client], timeout: float | None, session_ttl: float) -> Client:
+def start_within_limit(make: Callable[[Options], Client], timeout: float | None, options: Options) -> Client:
     """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client."""
     seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
-    client = make(Options(session_ttl=session_ttl)).start(seconds)
+    client = make(options).start(seconds)
     engine = caller_of(client).running_loop().engine
     limit = engine.connection.settings.get("ttl_max", 0) / NANOSECONDS if isinstance(engine, Remote) else 0
-    if not 0 < limit < session_ttl:
+    if not 0 < limit < options.session_ttl:
         return client
     client.stop()
-    return make(Options(session_ttl=limit)).start(seconds)
+    return make(replace(options, session_ttl=limit)).start(seconds)
 
 
 class InProcessConnection(ControlClient):

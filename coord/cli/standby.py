@@ -50,13 +50,17 @@ _POLL_SECONDS = 0.1
 #: Seconds during which only the application's workers may take over the directory. Well below `Options.jeopardy`.
 _TAKEOVER_SECONDS = 2.0
 _STOP_SECONDS = 2.0
+#: The options that a command takes from the running member.
+_SESSION_OPTIONS = ("session_ttl", "session_grace", "clock_drift")
 
 
-def standby_worker(path: str, name: str, group: str, options: Options, keys: Keys | None = None) -> Client:
+def standby_worker(
+    path: str, name: str, group: str, options: Options, keys: Keys | None = None, *, is_elastic: bool = False
+) -> Client:
     """Create a worker for the member `name` in the data directory `path`, without starting it."""
     path = os.path.realpath(path)
     client = Client(attach_address(path), group=group, options=options)
-    set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path), keys))
+    set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path), keys, is_elastic))
     return client
 
 
@@ -66,15 +70,18 @@ def join_workers(
     """Start a worker beside those that share `member`. Return None if the member must hold the command's lock."""
     reported = member.call("settings", 10.0 if timeout is None else timeout)
     status = member.call("status")
-    if not status["quorum_ok"] or not os.access(path, os.W_OK):
+    is_single = [one["name"] for one in status["members"]] == [status["name"]]  # then a quorum is imminent
+    if not (is_single or status["quorum_ok"]) or not os.access(path, os.W_OK):
         return None
     # After the application has stopped, the worker needs another member to release its lock.
-    needs_keys = reported["encrypted"] and len(status["members"]) > 1
+    needs_keys = reported["encrypted"] and not is_single
+    is_elastic = bool(reported.get("voters"))
     with suppress(CoordError):  # the member reports any problem that also affects its own locks
         keys = settings().load_keys() if needs_keys else None
         if keys is not None or not needs_keys:
-            make = partial(standby_worker, path, status["name"], status["group"], keys=keys)
-            return InProcessConnection.owning(start_within_limit(make, timeout, reported["options"]["session_ttl"]))
+            make = partial(standby_worker, path, status["name"], status["group"], keys=keys, is_elastic=is_elastic)
+            options = Options(**{name: reported["options"][name] for name in _SESSION_OPTIONS})
+            return InProcessConnection.owning(start_within_limit(make, timeout, options))
     return None
 
 
@@ -84,7 +91,8 @@ def start_stopped(stored: StoppedMember, timeout: float) -> InProcessConnection:
     member = stored.coordinator
     make = partial(standby_worker, stored.path, member.name, member.group)
     limit = member.machine.locks.gate.ttl_max / NANOSECONDS or math.inf
-    return InProcessConnection.owning(start_within_limit(make, timeout, min(Options().session_ttl, limit)))
+    options = Options(session_ttl=min(Options().session_ttl, limit))
+    return InProcessConnection.owning(start_within_limit(make, timeout, options))
 
 
 def is_standby(path: str) -> bool:
@@ -158,12 +166,19 @@ class _StandbyHost(Host):
         super()._supervise(member)
 
 
+class _ElasticGuest(_StandbyHost):
+    """Never runs the member. New hosts could not find it, and would form a second group that grants the same locks."""
+
+    def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
+        return False
+
+
 class _StandbyBackend(SharedBackend):
-    _host_class = _StandbyHost
     is_watched = False
 
-    def __init__(self, client: Client, config: MemberConfig, keys: Keys | None) -> None:
+    def __init__(self, client: Client, config: MemberConfig, keys: Keys | None, is_elastic: bool) -> None:
         super().__init__(client, config, mode="thread", healthcheck=None, cache=())
+        self._host_class = _ElasticGuest if is_elastic else _StandbyHost
         self._keys = keys  # only for the client
         self._make_member = partial(_make_member, self._attach, replace(self.config, registry=None))
         # Locks, elections and job records name the member, as they do when the member holds the command's lock.

@@ -1,12 +1,15 @@
 """A command's program continues when the worker that runs the member exits."""
 
 import signal
+from argparse import Namespace
 from contextlib import ExitStack
 
 import pytest
 
 import coord
 from cli.harness import Process, output
+from coord._backends.control.client import ControlClient
+from coord.cli.selection import Selection
 from coord.cli.standby import is_standby
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
@@ -61,3 +64,32 @@ def test_on_three_machines(workdir, has_key):
         assert [command.wait() == 0 for command in commands] == [has_key] * 3
         others[0].lock("x").acquire(timeout=MAX_WAIT).release()
         assert not any("Retrying" in command.errors for command in commands)
+
+
+def test_a_command_does_not_keep_an_elastic_group_alive(workdir):
+    """New hosts could not find the command's member. They would form another group, which grants the same locks."""
+    address = next(free_addresses())
+    directory = workdir / "d"
+    elastic = {"bind": address, "seeds": [address], "voters": 3, "expect": 1}
+    with ExitStack() as stack:
+        with coord.open("a", data_dir=directory, registry=None, **elastic) as worker:
+            worker.wait_ready(MAX_WAIT)
+            command = stack.enter_context(join(directory)).node
+        with pytest.raises(coord.Unavailable):
+            command.config.get("x", linearizable=True, timeout=1.0)
+        assert not is_standby(str(directory))
+        command.stop(0.0)
+
+
+def join(directory):
+    return Selection(Namespace(data_dir=str(directory), timeout=MAX_WAIT)).connect_for_program()
+
+
+def test_the_lease_is_the_applications_even_if_its_only_member_is_still_starting(workdir, monkeypatch):
+    call = ControlClient.call
+    options = coord.Options(session_ttl=20.0, session_grace=100.0, clock_drift=0.1)
+    with coord.open("web", data_dir=workdir / "d", registry=None, options=options) as worker:
+        worker.wait_ready(MAX_WAIT)
+        monkeypatch.setattr(ControlClient, "call", lambda *arguments: call(*arguments) | {"quorum_ok": False})
+        with join(workdir / "d") as connection:
+            assert connection.node.options == options

@@ -61,8 +61,10 @@ def test_on_three_machines(workdir, has_key):
             worker.wait_ready(MAX_WAIT)
             commands = start_programs(stack, workdir / "a", workdir / "flag", COORD_KEY=key if has_key else "")
         (workdir / "flag").touch()
-        assert [command.wait() == 0 for command in commands] == [has_key] * 3
         others[0].lock("x").acquire(timeout=MAX_WAIT).release()
+        if not has_key:  # `once run` would wait a minute for the member, to record its result
+            stack.enter_context(coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared))
+        assert [command.wait() == 0 for command in commands] == [has_key] * 3
         assert not any("Retrying" in command.errors for command in commands)
 
 

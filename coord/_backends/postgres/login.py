@@ -93,6 +93,7 @@ def _failure(address: Address, role: str, error: psycopg.Error) -> CoordError:
 def describe(address: Address, error: psycopg.Error) -> str:
     """Return the text of a driver's error on one line, without the password. Do not chain the error itself."""
     text = address.redact(error.diag.message_primary or str(error)).strip()
+    text = re.sub(r"\s*Is the server running[^?]*\?", "", text)  # the callers add their own remedy
     # libpq indents a hint, and also the rest of a sentence that it has wrapped.
     text = re.sub(r"(?<![.?:\s])\n(?=\S|\s+[A-Z])", ". ", text)
     if isinstance(error, (psycopg.errors.QueryCanceled, psycopg.errors.LockNotAvailable)):

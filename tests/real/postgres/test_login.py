@@ -219,7 +219,9 @@ def test_a_rotated_password_is_read_from_the_passfile(account, connect, caplog, 
 
 
 def test_the_lines_of_an_error_become_sentences():
-    error = psycopg.OperationalError("closed\n\tThis means it ended\n\tbefore that.\nrefused\nread from a file\n")
+    error = psycopg.OperationalError(
+        "closed\n\tThis means it ended\n\tbefore that.\nrefused\nread from a file\n\tIs the server running?\n"
+    )
     expected = "closed. This means it ended before that. refused. read from a file"
     assert login.describe(parse("postgres://db"), error) == expected
 

@@ -37,7 +37,7 @@ def _check_psycopg() -> None:
     try:
         import psycopg  # noqa: F401
     except ImportError as error:
-        raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'coord[postgres]'") from error
+        raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'psycopg[binary]'") from error
 
 
 def _check_urllib3() -> None:
@@ -46,7 +46,7 @@ def _check_urllib3() -> None:
 
         if hasattr(HTTPResponse, "read1"):
             return
-    raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'coord[etcd]'")
+    raise ConfigurationError("The etcd backend needs urllib3 2.2 or later: pip install 'urllib3>=2.2'")
 
 
 def _check_release(backend: str) -> None:

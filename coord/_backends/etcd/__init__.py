@@ -1,1 +1,1 @@
-"""Implements the coordinator API on an etcd cluster. Requires the `coord[etcd]` extra."""
+"""Implements the coordinator API on an etcd cluster. Requires urllib3."""

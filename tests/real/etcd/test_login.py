@@ -50,7 +50,7 @@ except coord.ConfigurationError as error:
 
 
 def test_without_the_extra(tmp_path):
-    assert "coord[etcd]" in output(WITHOUT, tmp_path)
+    assert "pip install 'urllib3>=2.2'" in output(WITHOUT, tmp_path)
 
 
 def etcd_with_tls(cert, key):

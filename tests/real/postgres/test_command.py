@@ -186,7 +186,7 @@ def test_schema_does_not_need_the_driver():
 
     assert "CREATE TABLE coord.log" in without_driver("schema").stdout
     done = without_driver("status", "--endpoints", f"postgresql://127.0.0.1:{free_port()}/one")
-    assert (done.returncode, "coord[postgres]" in done.stderr) == (2, True)
+    assert (done.returncode, "psycopg[binary]" in done.stderr) == (2, True)
 
 
 @pytest.mark.slow

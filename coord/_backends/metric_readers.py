@@ -31,7 +31,7 @@ from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
-from coord.errors import CoordError, QueueFull, Unavailable
+from coord.errors import ClosedError, CoordError, QueueFull, Unavailable
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample
 
@@ -188,7 +188,7 @@ class ClientReader(WorkerReader):
                 store.read(expired_pause_path(name), False)
             if isinstance(key := store.read(NEWEST + name, False)[0], str):
                 store.read(record_path(name, key), False)
-        except (Unavailable, QueueFull):
+        except (Unavailable, QueueFull, ClosedError):
             self._loaded.discard(name)
         except (CoordError, ValueError) as error:
             _log.info("Cannot read the record of job %r for the metrics: %s", name, error)

@@ -104,7 +104,7 @@ def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
             # Unlike a key, the revision needs no permission.
             revision = caller_of(client).config_as_of(True, None).revision
             round_trip = clock() - started_at
-            yield Finding("group", PASSED, f"group {client.group!r} at {client.home} has revision {revision}", why)
+            yield Finding("group", PASSED, f"group {client.group!r} has revision {revision} on {client.home!r}", why)
     except CoordError as error:
         yield Finding("group", ERROR, str(error), why, "Correct this, and run the command again.")
         return

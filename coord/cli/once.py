@@ -68,8 +68,8 @@ def add_parser(subparsers: Subparsers) -> None:
         usage="coord once run [options] NAME KEY -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
         epilog=f"{TERMINATION_HELP}\n\nexit codes: 0 if there was nothing to do; otherwise the command's exit code, or "
-        "128 plus the signal number if it\nwas killed; 1 the lock was lost; 2 usage error; 3 no quorum; 126 or 127 "
-        "the command cannot be run",
+        "128 plus the signal number if it\nwas killed, even by coord; 1 instead of 0 if the lock was lost; "
+        "2 usage error; 3 no quorum;\n126 or 127 the command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")

@@ -59,8 +59,8 @@ def add_parser(subparsers: Subparsers) -> None:
         usage="coord run-if-leader [options] -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
         epilog=f"{TERMINATION_HELP}\n\nexit codes: 0 after SIGTERM or Ctrl-C; 1 no node is reachable; 2 usage error; "
-        "126 or 127 the command cannot be run.\nWith --once: the command's exit code, 128 plus the signal number if "
-        "it was killed, or 1 if leadership was lost.",
+        "3 the endpoints are unavailable;\n126 or 127 the command cannot be run. With --once: the command's exit code, "
+        "or 128 plus the signal number if it was\nkilled, even by coord; 1 instead of 0 if leadership was lost.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("command", metavar="COMMAND", nargs="+")

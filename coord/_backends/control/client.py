@@ -48,7 +48,7 @@ def control_address(text: str | None, data_dir: str | None, *, listen: bool = Fa
         if data_dir is None:
             raise ConfigurationError(
                 "No node was specified. "
-                "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
+                "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR, COORD_CONTROL or COORD_ENDPOINTS."
             )
         return address_in(data_dir, listen=listen)
     address = parse_bind(text, "control")

@@ -61,7 +61,6 @@ ELSEWHERE = {
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
-    "index": "repository/test_readme.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "repository/test_tutorial.py",
 }
@@ -259,8 +258,11 @@ def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str
 @pytest.mark.slow
 def test_a_job_runs_in_one_of_many_schedulers(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
-    code = examples[4].replace('"cleaned"', f'f"{OWN}"').replace("seconds=0.2", "seconds=0.1")
-    assert OWN in code
+    job = f"""@here.leader_only("jobs")
+def send_report():
+    here.config.update(f"{OWN}", lambda times: times + 1, default=0)"""
+    code = re.sub(r"@here\.once.*= key", job, examples[3], flags=re.DOTALL).replace("minutes=1", "seconds=0.1")
+    assert OWN in code and "seconds=0.1" in code
     (workdir / "jobs.py").write_text(f"import os, threading\n{code}\nthreading.Event().wait()\n")
     schedulers = [subprocess.Popen([sys.executable, "jobs.py"], cwd=workdir, env=environment()) for _ in range(3)]
     try:
@@ -314,7 +316,7 @@ with coord.testing.Group(virtual=True) as group:
 def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("flask")
     assert issubclass(coord.Unavailable, OSError) and issubclass(coord.OutcomeUnknown, OSError)
-    (workdir / "web.py").write_text(examples[5])
+    (workdir / "web.py").write_text(examples[4])
     (workdir / "main.py").write_text(WITHOUT_QUORUM)
     assert run("main.py", directory=workdir) == "200 {'flags/beta': True}\n503 5\n"
 
@@ -322,11 +324,11 @@ def test_unavailable_becomes_http_503(workdir: Path, examples: list[str]) -> Non
 @pytest.mark.slow
 def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("xdist")
-    assert len(examples) == 7
-    made = examples[6].replace(
+    assert len(examples) == 6
+    made = examples[5].replace(
         "def make_database():\n", "def make_database():\n    print('', file=open('made', 'a'))\n"
     )
-    assert made != examples[6]
+    assert made != examples[5]
     (workdir / "conftest.py").write_text(made)
     tests = [
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)

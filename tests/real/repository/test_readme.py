@@ -18,10 +18,6 @@ README = (ROOT / "README.md").read_text(encoding="utf-8")
 PYTHON = blocks(README)
 
 
-def test_the_index_shows_the_tested_example() -> None:
-    assert blocks(read("index")) == PYTHON
-
-
 def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
     """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
     (tmp_path / "main.py").write_text(PYTHON[0])

@@ -124,6 +124,12 @@ class _Handler(socketserver.StreamRequestHandler):
         self.wfile.write(json.dumps(getattr(self.server.commands, name)(*arguments)).encode())
 
 
+def on_starting(server):
+    """With --preload, run the member in the master, as in an application that uses coord at import time."""
+    if server.cfg.preload_app:
+        sys.modules["app"].here.start()
+
+
 def post_worker_init(worker):
     """gunicorn calls this in each worker, after the application is loaded."""
     application, metrics = worker.wsgi, prometheus_client.make_wsgi_app()
@@ -132,8 +138,8 @@ def post_worker_init(worker):
         return (metrics if environ["PATH_INFO"] == "/metrics" else application)(environ, start_response)
 
     worker.wsgi = route
-    path = Path(os.environ["STATE_DIRECTORY"]).with_name(str(os.getpid()))
+    path = Path(os.environ["COORD_DATA_DIR"]).with_name(str(os.getpid()))
     server = socketserver.UnixStreamServer(str(path), _Handler)
-    server.commands = Commands(sys.modules["coordination"].here)
+    server.commands = Commands(sys.modules["app"].here)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     path.rename(path.with_suffix(".worker"))  # the test waits for this name

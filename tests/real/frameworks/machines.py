@@ -17,8 +17,8 @@ from support.pages import blocks, read, run_shell
 from support.ports import free_addresses
 
 PAGE = read("deploy")
-MODULE, APP, _ = blocks(PAGE)
-KEY, _, _, _, SAVE = blocks(PAGE, "sh")
+(APP,) = blocks(PAGE)
+KEY, _, _, _, _, SAVE = blocks(PAGE, "sh")
 (UNIT,) = blocks(PAGE, "ini")
 
 
@@ -36,7 +36,8 @@ def unit_command() -> list[str]:
 
 def unit_variables(hostname: str) -> dict[str, str]:
     """Return the environment variables that the systemd unit sets on a machine."""
-    variables = shlex.split(unit_setting("Environment").replace("%H", hostname))
+    lines = re.findall(r"^Environment=(.*)$", UNIT, re.MULTILINE)
+    variables = shlex.split(" ".join(lines).replace("%H", hostname))
     return dict(variable.split("=", 1) for variable in variables)
 
 
@@ -55,23 +56,20 @@ class Machines:
         """Start a machine's server. A machine that has run before keeps its data."""
         place = self._directory / str(number)
         place.mkdir(exist_ok=True)
-        for code in (MODULE, APP):
-            for port, free in self._ports.items():
-                code = code.replace(f"0.0.0.0:{port}", f"127.0.0.{number}:{free}")
-            (place / code.split()[1]).write_text(code)
+        (place / "app.py").write_text(APP)
         variables = {
-            **variables,
+            **{name: self.localize(value, number) for name, value in variables.items()},
             "COORD_SECRET": self._secret,
-            "MEMBERS": self.localize(variables["MEMBERS"]),
-            "STATE_DIRECTORY": str(place / "state"),
+            "COORD_DATA_DIR": str(place / "state"),
             "PYTHONPATH": os.pathsep.join([str(place), environment()["PYTHONPATH"]]),
         }
         command = [part.replace("0.0.0.0:8000", "unix:{socket}") for part in command]
         return self._running.enter_context(Server(place, *command, variables=variables))
 
-    def localize(self, text: str) -> str:
-        """What the page says, with addresses that there are."""
-        return text.replace("10.0.0.", "127.0.0.").replace(":7400", f":{self._ports['7400']}")
+    def localize(self, text: str, number: int) -> str:
+        """Replace the page's addresses with loopback addresses and free ports, for machine `number`."""
+        text = text.replace("10.0.0.", "127.0.0.").replace("0.0.0.0", f"127.0.0.{number}")
+        return re.sub(r"(?<=:)(7400|9464)\b", lambda port: self._ports[port[0]], text)
 
     def metrics_address(self, number: int) -> str:
         return f"127.0.0.{number}:{self._ports['9464']}"

@@ -28,9 +28,8 @@ def machines(directory: Path) -> Iterator[Machines]:
         yield Machines(directory, running)
 
 
-def check_group(servers: list[Server]) -> None:
-    """They count together, go on without one of them, and end well."""
-    assert [server.get() for server in servers] == [1, 2, 3]
+def check_failover(servers: list[Server]) -> None:
+    """The count continues without the first machine, and all machines exit cleanly."""
     assert servers[0].stop() == 0, servers[0].log()
     assert [server.get() for server in servers[1:]] == [4, 5]
     for server in servers[1:]:
@@ -51,9 +50,11 @@ def test_three_hosts_with_systemd(machines: Machines, directory: Path) -> None:
         while ready < 3:
             ready += b"READY=1" in systemd.recv(4096)
     assert unit_setting("StateDirectory") == "orders"
+    assert variables["COORD_DATA_DIR"] == "/var/lib/orders"
+    assert [server.get() for server in servers] == [1, 2, 3]
     save = SAVE.replace("sudo /opt/orders/.venv/bin/", "").replace("/var/lib/orders", str(directory / "1" / "state"))
     assert "confirmed by a quorum" in run_shell(save, directory)
-    check_group(servers)
+    check_failover(servers)
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd here")

@@ -22,9 +22,12 @@ SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
 #: The startup check ends only through answers.
 LONG_TIMEOUTS = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
-#: Follows the application's call of `coord.open`: evaluates each line of its input, and prints the result.
+#: An application that evaluates each line of its input, and prints the result.
 WORKER = """
 import sys
+import coord
+here = coord.from_env(data_dir="shared")
+here.start()
 print("started", flush=True)
 for line in sys.stdin:
     print(eval(line), flush=True)
@@ -33,11 +36,11 @@ here.stop()
 
 
 class Worker:
-    def __init__(self, code: str, directory: Path, running: ExitStack, **variables: str) -> None:
+    def __init__(self, directory: Path, running: ExitStack, **variables: str) -> None:
         directory.mkdir(exist_ok=True)
         self.process = running.enter_context(
             subprocess.Popen(
-                [sys.executable, "-c", code + WORKER],
+                [sys.executable, "-c", WORKER],
                 cwd=directory,
                 env=shell_variables(directory) | variables,
                 stdin=subprocess.PIPE,
@@ -56,7 +59,8 @@ class Worker:
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 @pytest.mark.slow
 def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
-    (code,), (add,), port = blocks(SECTION), blocks(SECTION, "sh"), free_port()
+    settings, add = blocks(SECTION, "sh")
+    port = free_port()
     run_shell(blocks(PAGE, "sh")[0], directory)
     secret = run_shell("tail -n 1 orders.key", directory).strip()
 
@@ -66,11 +70,12 @@ def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
         return text
 
     def deploy(name: str, number: int) -> Worker:
-        own = local(code.replace("0.0.0.0", f"127.0.0.{number}"))
-        return Worker(own, directory / name, running, MEMBER=name, COORD_SECRET=secret)
+        own = local(settings.replace("0.0.0.0", f"127.0.0.{number}"))
+        variables = dict(line.split("=", 1) for line in own.replace("NAME=node", f"NAME={name}").splitlines())
+        return Worker(directory / name, running, COORD_SECRET=secret, **variables)
 
     with ExitStack() as running:
-        old = Worker('import coord\nhere = coord.open(data_dir="shared")', directory / "node", running)
+        old = Worker(directory / "node", running)
         old.evaluate('here.config.put("kept", "yes", timeout=60)')
         token = int(old.evaluate('here.lock("before").acquire(timeout=60).token'))
         # The dangerous order: the new machines start while the first one does not listen yet.

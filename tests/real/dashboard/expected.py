@@ -189,6 +189,7 @@ class Expected:
         # "requests", "value", a record for each run, each job's pointer to its newest record, the timetables, and
         # the list of served schedules of the one worker that has any.
         keys = exactly(3 + len(state.running) + len(JOBS) + len(state.next_due)) + self.ledger.total(_RUNS)
+        keys += self.ledger.total("coord_hook_errors_total")  # each under coord/failures/
         return {
             "Pending writes": dict.fromkeys(NODES, ZERO),
             "Locks and leaderships held": {node: exactly(held[node]) for node in NODES},

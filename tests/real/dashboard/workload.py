@@ -174,7 +174,7 @@ class Workload:
     def resign(self, name: str, *, hook_fails: bool = False) -> None:
         leader = self.state.leaders.pop(name)
         self._end(leader, _timed(leader.worker, "resign", name, hook_fails))
-        self._count_writes(leader.worker.node, 1)
+        self._count_writes(leader.worker.node, 1 + hook_fails)  # a failure is recorded under coord/failures/
         self.ledger.count("coord_hook_errors_total", int(hook_fails), node=leader.worker.node)
 
     # -- Kills

@@ -29,6 +29,7 @@ from coord._features.jobs.plan import parse
 from coord._features.jobs.presence import Announcer, Differences, Followed, HeldLocks, Roster, value_of
 from coord._features.jobs.records import RETRY_DELAYS
 from coord._features.jobs.rules import Trigger
+from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS, read_trigger
 from coord._features.jobs.turn import State, Turn
@@ -111,6 +112,7 @@ class Timer:
         self._triggers: dict[str, Trigger] = {}
         self._roster = Roster(caller.owner)
         self._differences = Differences(self._roster, self._served)
+        self._startup_log = StartupLog()
         self._announcer = Announcer(caller, loop, self._announcement, self._withdrawals.update)
         self._followed = {
             prefix: Followed(caller, loop, prefix, partial(self._on_change, prefix), loss)
@@ -295,6 +297,8 @@ class Timer:
         self._tick()
         self._report_long_runs()
         self._differences.report(self._loop.clock())
+        if self.may_run:
+            self._startup_log.update(self._entries, self._loop.clock(), self._loop.wall_clock())
         self._withdrawals.update()
         if self._stuck:
             self._stuck = {name: checks for name, checks in self._stuck.items() if checks or name in self._checks}

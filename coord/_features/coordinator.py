@@ -528,7 +528,7 @@ class Coordinator:
         due time that has already completed does not run again.
 
         when: a five-field cron expression, or an interval of at least 1 second, aligned to the Unix epoch.
-        tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, or `datetime.timezone.utc`.
+        tz: the IANA name of the time zone, such as "Europe/Berlin", a `ZoneInfo`, a pytz zone, or `timezone.utc`.
         grace: how many seconds after a due time a run or retry may still start. None means until the next due time.
         attempts: the maximum number of starts per due time, including those of workers that died. None means no limit.
         retry: seconds to wait after a failed run before the job may start again. None starts at one minute, and doubles

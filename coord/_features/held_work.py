@@ -59,6 +59,11 @@ def working_under(hold: Hold, *, is_job: bool = False) -> Generator[None, None, 
             work.hold = None
 
 
+def is_inside_work() -> bool:
+    """Return whether the caller is part of a job, leader or shard function."""
+    return bool(_enclosing.get())
+
+
 def guarded(caller: Caller, steps: Steps) -> Steps:
     """Wrap the steps of a thread's lock acquisition, so that they raise if an enclosing function loses its hold."""
     if not (enclosing := _enclosing.get()):

@@ -21,7 +21,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
-from coord._features.held_work import working_under
+from coord._features.held_work import is_inside_work, working_under
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
@@ -29,6 +29,7 @@ from coord._features.jobs.records import JobRun
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
 from coord._platform.event_loops import Interruption, outcome_of, this_task
+from coord._platform.logs import Log
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
 
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
 
+_log = Log("coord.jobs")
 
 #: The runs whose function is executing, and the task of each.
 _executing: dict[JobInvocation, weakref.ref[asyncio.Task[Any]]] = {}
@@ -77,6 +79,10 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
     def run(self, *arguments: Any, due: datetime | None, **keywords: Any) -> Coroutine[Any, Any, JobRun]: ...
     def run(self, *arguments: Any, **keywords: Any) -> Coroutine[Any, Any, JobRun]:
         """Run the job like a call, but return a `JobRun`."""
+
+    @property
+    def sync(self) -> JobControls:
+        """The blocking `pause`, `resume`, `trigger` and `last_success`, for regular functions."""
 
     async def pause(
         self, duration: float | timedelta | None = None, *, reason: str = "", name: str | None = None
@@ -133,13 +139,41 @@ class AsyncJobDecorator(Protocol):
     def __call__(self, fn: Callable[..., T], /) -> AsyncJob[T, ...]: ...
 
 
-def async_methods(bridge: Bridge, controls: JobControls) -> dict[str, Callable[..., Any]]:
-    """Return the async versions of a job's methods, by name."""
+class _AsyncMethod(partial[Any]):
+    """A job's method that warns once if blocking work calls it. As a `partial`, it counts as a coroutine function.
+
+    It cannot block instead, because the caller may pass the coroutine to `asyncio.run`.
+    """
+
+    job_label = ""
+    _has_warned = False
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            if is_inside_work() and not self._has_warned:
+                self._has_warned = True
+                method = self.args[0].__name__
+                _log.warning(
+                    "%s returns a coroutine, which does nothing unless it is awaited. It was called in a regular "
+                    "function. Call %s there instead.",
+                    f"{self.job_label}.{method}()",
+                    f"{self.job_label}.sync.{method}()",
+                )
+        return super().__call__(*arguments, **keywords)
+
+
+def async_methods(bridge: Bridge, controls: JobControls, label: str) -> dict[str, Any]:
+    """Return the async versions of a job's methods by name, and `sync`. `label` names the job's function."""
 
     async def call(method: Callable[..., T], /, *arguments: Any, **keywords: Any) -> T:
         return await bridge.wait(partial(method, *arguments, **keywords))
 
-    return {name: partial(call, method) for name, method in controls.methods().items()}
+    methods = {name: _AsyncMethod(call, method) for name, method in controls.methods().items()}
+    for method in methods.values():
+        method.job_label = label
+    return {**methods, "sync": controls}
 
 
 def once(bridge: Bridge, name: Name, **options: Any) -> AsyncJobDecorator:
@@ -155,9 +189,9 @@ def once(bridge: Bridge, name: Name, **options: Any) -> AsyncJobDecorator:
             return await _run(bridge, job, function, key, arguments, keywords)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
-            return (await run(*arguments, **keywords)).result
+            return job.result_of_call(function, await run(*arguments, **keywords))
 
-        return function.wrap(call, run, **async_methods(bridge, job.controls))
+        return function.wrap(call, run, **async_methods(bridge, job.controls, function.label))
 
     return decorate
 

@@ -132,10 +132,10 @@ def schedule(
             return await bridge.call(declared.report_manual_run, at, report)
 
         async def call(*arguments: Any, **keywords: Any) -> Any:
-            return (await run(*arguments, **keywords)).result
+            return declared.job.result_of_call(function, await run(*arguments, **keywords))
 
         bridge.callbacks.bind()
-        decorated = function.wrap(call, run, **async_methods(bridge, declared.job.controls))
+        decorated = function.wrap(call, run, **async_methods(bridge, declared.job.controls, function.label))
         declare(declared, function, decorated, replace)
         return decorated
 

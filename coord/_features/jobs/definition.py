@@ -254,9 +254,11 @@ def _zone_name(tz: str | tzinfo) -> str:
         return "UTC"
     if isinstance(tz, ZoneInfo) and tz.key is not None:
         return tz.key
+    if isinstance(name := getattr(tz, "zone", None), str):  # pytz
+        return name
     raise ConfigurationError(
         f"tz={tz!r:.100} has no IANA name, so other workers could not load it. Pass a name such as 'Europe/Berlin', a "
-        "ZoneInfo with such a name, or timezone.utc."
+        "ZoneInfo or pytz zone with such a name, or timezone.utc."
     )
 
 

@@ -10,6 +10,7 @@ worker dies after doing the work but before recording it, the job runs twice.
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections.abc import Callable
@@ -22,15 +23,19 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 from coord._consensus.wire.job_summary import summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
+from coord._features.calls.caller import Caller, CallerVar
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.held_work import working_under
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.records import (
+    BUSY,
+    DONE,
     GIVEN_UP,
     KEEP_SECONDS,
     NOT_NOW,
+    PAUSED,
     RECORDS,
     RESTING,
     RETRY_SECONDS,
@@ -52,7 +57,6 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from coord._features import signatures as types
-    from coord._features.calls.caller import Caller
     from coord._features.config_map import ConfigMap
     from coord._features.hold import Hold
 
@@ -60,6 +64,16 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
+
+_SKIP_REASONS = {
+    DONE: "it has already completed",
+    BUSY: "its lock is held",
+    RESTING: "its retry delay is not over",
+    GIVEN_UP: "it has no attempts left",
+    PAUSED: "it is paused",
+}
+#: The logged skips, by function and outcome. Job names would make this grow without limit.
+_LOGGED_SKIPS: CallerVar[set[tuple[str, str]]] = CallerVar(set, per_run=True)
 
 
 class Job(Protocol[JobResult, JobParameters]):
@@ -260,6 +274,25 @@ class JobSettings:
             "as its retry delay is not over" if report.outcome == RESTING else "as it has no attempts left",
         )
 
+    def result_of_call(self, function: Decorated, report: JobRun) -> Any:
+        """Return the result of a direct call. It hides the outcome, so log the first skip for each reason."""
+        if report.outcome not in _SKIP_REASONS or self.has_waited_in_vain(report):
+            return report.result
+        logged = _LOGGED_SKIPS.get(self.caller)
+        if (skip := (function.label, report.outcome)) not in logged:
+            logged.add(skip)
+            _log.log(
+                # Most calls of a `once` job are meant to be skipped.
+                logging.WARNING if self._is_scheduled else logging.INFO,
+                "%s() did not run, because %s (period %r). Use its run() method to get the outcome%s. Further such "
+                "calls are not logged.",
+                function.label,
+                _SKIP_REASONS[report.outcome],
+                report.key,
+                ", or trigger(again=True) to force a run" if self._is_scheduled else "",
+            )
+        return report.result
+
     def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
@@ -280,7 +313,7 @@ def once(caller: Caller, name: Name, **options: Any) -> JobDecorator:
             return _run(job, function, key, arguments, keywords)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            return run(*arguments, **keywords).result
+            return job.result_of_call(function, run(*arguments, **keywords))
 
         return function.wrap(call, run, **job.controls.methods())
 

@@ -52,7 +52,7 @@ def schedule(
             return declared.report_manual_run(at, report)
 
         def call(*arguments: Any, **keywords: Any) -> Any:
-            return run(*arguments, **keywords).result
+            return declared.job.result_of_call(function, run(*arguments, **keywords))
 
         decorated = function.wrap(call, run, **declared.job.controls.methods())
         declare(declared, function, decorated, replace)

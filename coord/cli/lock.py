@@ -47,8 +47,8 @@ def add_parser(subparsers: Subparsers) -> None:
         usage="coord lock run [options] NAME -- COMMAND [ARGUMENT ...]",
         description=_DESCRIPTION,
         epilog=f"{TERMINATION_HELP}\n\nexit codes: the command's exit code, or 128 plus the signal number if it was "
-        "killed, even by coord;\n1 instead of 0 if the lock was lost; 2 usage error; 3 no quorum; 5 not granted in time;\n"
-        "126 or 127 the command cannot be run",
+        "killed, even by coord;\n1 instead of 0 if the lock was lost; 2 usage error; 3 no quorum; "
+        "5 not granted in time;\n126 or 127 the command cannot be run",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("name", metavar="NAME")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import codecs
 import math
 import os
@@ -13,13 +12,16 @@ import time
 import unicodedata
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, timezone
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 from coord._backends.control.errors import OK
 from coord._platform.strings import printable as printable
 from coord._platform.strings import printable_lines
 from coord._platform.terminals import DUMB, terminal_type
 from coord.cli.json_values import to_json
+
+if TYPE_CHECKING:
+    import argparse  # this module is imported before `main` can handle Ctrl-C
 
 #: The exit code that shells use for a process ended by Ctrl-C.
 INTERRUPTED = 130

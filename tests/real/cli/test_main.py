@@ -52,7 +52,7 @@ def test_wrong_usage_ends_with_2(arguments: tuple[str, ...]) -> None:
 
 def test_a_missing_node_argument_is_explained() -> None:
     assert error_line(2, "status").endswith(
-        "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR or COORD_CONTROL."
+        "Pass --data-dir DIR or --control ADDRESS, or set COORD_DATA_DIR, COORD_CONTROL or COORD_ENDPOINTS."
     )
 
 

@@ -23,6 +23,7 @@ from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import Finding, ScheduleCheck, Step, start_thread
+from coord._features.jobs.crowding import has_room, longest_wait
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import parse
@@ -89,6 +90,8 @@ class Timer:
         #: The schedules that wait for a thread, and the checks that have one.
         self._queued: deque[str] = deque()
         self._checks: dict[str, ScheduleCheck] = {}
+        #: The idle schedules that wait for other runs to end, oldest first, and when each starts regardless.
+        self._postponed: dict[str, float] = {}
         #: The number of reads that are in flight without a thread.
         self._peeks = 0
         #: Those of the reads that have yet to be sent, by key. Schedules that are due together share one request.
@@ -173,7 +176,7 @@ class Timer:
         """Return a schedule to the timer. The loop is not woken if its next regular iteration is early enough."""
         has_time = self._checks[name].plan.next_start - self._loop.wall_clock() > 2 * _CLOCK_SECONDS
         is_idle = has_time and finding == Finding() and self._checks[name].plan.pending() is None
-        if is_idle and not (self._queued or self._withdrawals.pending or name in self._triggers):
+        if is_idle and not (self._queued or self._postponed or self._withdrawals.pending or name in self._triggers):
             self._loop.defer(partial(self._on_end, name, finding))
         else:
             self._loop.post(partial(self._on_end, name, finding))
@@ -204,6 +207,7 @@ class Timer:
             self._stuck[name] = entry.past.stuck
             self._unready.pop(name, None)
             self._declined.discard(name)
+            self._postponed.pop(name, None)
             self._wake.pop(name, None)
             if self._serving.active:
                 self._withdrawals.pending[entry.schedule.path] = entry.schedule
@@ -333,6 +337,7 @@ class Timer:
         before, self._now = self._now, self._loop.wall_clock()
         if (now := self._now) < before:
             self._wake, self._wake_min = dict.fromkeys(self._wake, -math.inf), -math.inf
+            self._postponed.clear()
             for entry in self._entries.values():
                 entry.on_clock_set_back(now)
         if now >= self._wake_min:
@@ -356,7 +361,10 @@ class Timer:
 
     def _start_checks(self) -> None:
         started, now = 0, self._loop.wall_clock()
-        while self._queued and len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run:
+        while len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run:
+            self._resume_postponed(now)
+            if not self._queued:
+                break
             if started == _STARTS_MAX:
                 self._tick_in(0.0)
                 break
@@ -369,6 +377,28 @@ class Timer:
             self._caller.view.peek(list(entries), partial(self._on_peek, entries))
         if self.may_run:
             self._tick_in(self._wake_min - now)
+
+    def _has_room(self, entry: Turn) -> bool:
+        clock = self._loop.clock()
+        ages = (clock - check.started_at for check in self._checks.values() if check.step is not Step.UPKEEP)
+        return has_room(ages, entry.place().workers)
+
+    def _postpone(self, entry: Turn, now: float) -> bool:
+        """Let the schedule wait for room. Return False if its run cannot wait any longer."""
+        until = self._postponed.setdefault(entry.name, now + longest_wait(entry.name, entry.plan.window(now)))
+        if now < until:
+            self._set_wake(entry.name, until)
+        return now < until
+
+    def _resume_postponed(self, now: float) -> None:
+        """Refill an empty queue with the schedule that has waited longest, if there is room for its run."""
+        while self._postponed and not self._queued:
+            entry = self._entries[next(iter(self._postponed))]
+            if not self._has_room(entry):
+                return
+            del self._postponed[entry.name]
+            if entry.name in self._wake:  # otherwise it is planned when its read ends
+                self._plan(entry, now)
 
     def _start_check(self, entry: Turn, now: float) -> bool:
         name, plan, trigger = entry.name, entry.plan, self._open_trigger(entry)
@@ -388,8 +418,11 @@ class Timer:
             self._unready.setdefault(name, self._loop.clock())
             self._plan(entry, now)
             return False
+        elif trigger is None and not self._has_room(entry) and self._postpone(entry, now):
+            return False
         else:
             step = Step.START if entry.state is State.DUE else Step.CHECK
+        self._postponed.pop(name, None)
         is_alone = len(self._checks) == len(self._running) and not self._queued
         store = CoordinatorStore(self._caller, None if is_alone else self._batcher.commit, loop=self._loop)
         check = self._checks[name] = ScheduleCheck(self, entry.schedule, plan, store, entry.past, step, trigger)

@@ -241,7 +241,7 @@ class ScheduleCheck:
             schedule.call(
                 due, hold, run, WorkCall(schedule.caller, Work("schedule", schedule.name), hold.check, report)
             )
-            ending = "finished, but could not be recorded, and may be repeated"
+            ending = "finished, but could not be recorded"
 
         def is_pending() -> bool:
             return not self._ended.locked() and due == self.plan.pending()

@@ -35,6 +35,7 @@ from coord.errors import (
     CoordError,
     LockLost,
     Moved,
+    NotHeld,
     OutcomeUnknown,
     QueueFull,
     QuotaExceeded,
@@ -104,6 +105,8 @@ class JobInvocation:
         #: The thread under which `stop` sees this run, from `enter` until `finish`.
         self._thread: int | None = None
         self._started_at = 0.0
+        #: When the function ended. Recording the result can take much longer than the function did.
+        self._ended_at: float | None = None
         #: Whether `log_failure` has reported the run's result.
         self._is_logged = False
 
@@ -228,14 +231,15 @@ class JobInvocation:
                 return
             try:
                 if self.outcome == RAN:
+                    self._ended_at = self._store.clock()
                     self._count_run(failed=error is not None or self.is_cancelled)
                     if self.is_cancelled:
                         self._report_revocation()
-                    else:
-                        self._log_result(error)
                     if error is None:
                         self._record_success()
+                        self._log_result(None)  # not earlier, because a run without a record has not completed
                     elif not self.is_cancelled:
+                        self._log_result(error)
                         self._record_failure(error)
             finally:
                 self.move_to(None)
@@ -346,7 +350,7 @@ class JobInvocation:
         return int(self._recorder.record["tries"])
 
     def _seconds(self) -> float:
-        return self._store.clock() - self._started_at
+        return (self._store.clock() if self._ended_at is None else self._ended_at) - self._started_at
 
     def _outlook(self, *, is_recorded: bool = True) -> str:
         """Return a sentence on what follows a failure of this attempt. Only a recorded failure has a retry delay."""
@@ -357,7 +361,7 @@ class JobInvocation:
         if period.trigger is not None and (period.explicit or is_repeat):
             return "A backfill or a repeat is not retried."
         if not is_recorded:
-            return "The run has lost the job's lock, so another worker may retry it."
+            return "The run has lost the job's lock, so it may be repeated."
         return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
 
     def _log_result(self, error: BaseException | None) -> None:
@@ -389,7 +393,7 @@ class JobInvocation:
                 return
             except _TRANSIENT as problem:
                 _log.warning(
-                    "Job %r succeeded for period %r, but its success is not recorded yet: %s",
+                    "Job %r finished for period %r, but does not count as done until that is recorded. Retrying: %s",
                     self._period.name,
                     self.key,
                     problem,
@@ -431,7 +435,8 @@ class JobInvocation:
         try:
             self._hold.release()
         except CoordError as error:
-            _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
+            if not isinstance(error, NotHeld):  # a loss has its own message
+                _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
             give_up(self._hold)
 
 

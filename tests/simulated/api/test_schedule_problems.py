@@ -91,6 +91,23 @@ def test_a_success_that_cannot_be_recorded_is_not_logged_as_a_failure(caplog):
         assert not messages(caplog, "failed.")
 
 
+def test_a_run_that_finishes_during_an_outage_is_not_logged_as_completed(caplog):
+    caplog.set_level("INFO", "coord.jobs")
+    with Group(virtual=True) as group:
+        node = group.followers()[0]
+
+        def work():
+            group.partition([node])
+            caller_of(node).loop.later(40, group.heal)
+
+        declare(group, node, work, attempts=1)
+        group.run(60)
+        (result,) = messages(caplog, "could not be recorded")
+        assert "which took 0.000 s. No attempt is left." in result.getMessage()
+        for claim in ("completed", "succeeded", "may be repeated", "Could not confirm"):
+            assert not messages(caplog, claim)
+
+
 def test_a_run_that_holds_up_later_due_times_is_logged(caplog):
     with Group(members=1, virtual=True) as group:
         node, logged = group.leader(), []

@@ -26,6 +26,8 @@ import coord
 logging.basicConfig(level=logging.INFO, stream=sys.stdout)
 here = coord.from_env(data_dir="data", metrics=int(sys.argv[1]), options=coord.Options(session_ttl=300))
 started = threading.Barrier(5)
+listed = threading.Event()
+logging.getLogger("coord.jobs").addFilter(lambda record: listed.set() or True)
 here.schedule("report", "@yearly")(lambda: None)
 here.on_leader(lambda leadership: started.wait())
 here.shards("items", count=3).on_assigned(lambda shard: (started.wait(), shard.stopping.wait()))
@@ -33,12 +35,15 @@ with here.lock("migrate"):
     pass
 here.start()
 started.wait()
+listed.wait()
 """
 
 
 def test_a_healthy_process_logs_its_deployment_and_its_leadership(directory):  # noqa: F811
     log = run("-c", HEALTHY, str(free_port()), directory=directory)
-    deployment, elected, resigned = without_load_warnings(log).splitlines()
+    lines = without_load_warnings(log).splitlines()
+    (scheduled,) = [line for line in lines if "Scheduled: 'report' (0 0 1 1 *, UTC)" in line]
+    deployment, elected, resigned = [line for line in lines if line != scheduled]
     assert "this process is part of a single-machine group" in deployment
     assert "elected leader of 'leader'" in elected
     assert "no longer leads 'leader'" in resigned

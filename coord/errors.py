@@ -209,8 +209,8 @@ class ForkedError(PermanentError, RuntimeError):
 class ClosedError(PermanentError, RuntimeError):
     """A node or client was used before it started or after it stopped. Nothing was sent.
 
-    Calls that were in flight during shutdown report their own outcome. Only a handle from `coord.open` can be
-    restarted. Otherwise, create a new one.
+    Calls that were in flight during shutdown report their own outcome. Only a handle from `coord.open` or
+    `coord.from_env` can be restarted. Otherwise, create a new one.
     """
 
 

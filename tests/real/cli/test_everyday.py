@@ -442,8 +442,8 @@ def test_a_pause_applies_to_the_library_and_the_command_and_is_reported(group):
     assert "\x1b" not in output("job", "show", "report", *at)
     assert [parsed("job", "resume", "report", *at)["resumed"] for _ in range(2)] == [True, False]
     assert f"resumed:   by {pause['by']}" in output("job", "show", "report", *at)
-    until(lambda: metric() is None)
     assert job.run(key="tuesday").outcome == "ran"
+    until(lambda: metric() is None, seconds=3 * MAX_WAIT)  # a client that has missed the resume reloads after a minute
 
 
 @by_default_on("client", among=REVOKING)

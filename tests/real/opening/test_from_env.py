@@ -160,7 +160,7 @@ def test_a_node_and_its_clients_use_the_secret(directory):
 
 def test_errors_of_the_command_name_the_variable(directory):
     assert "COORD_ENDPOINTS" in error_line(2, "get", "k", COORD_ENDPOINTS="localhost")
-    assert "cannot use COORD_ENDPOINTS" in error_line(2, "status", COORD_ENDPOINTS="tcp://127.0.0.1:1")
+    assert "cannot use COORD_ENDPOINTS" in error_line(2, "hash", COORD_ENDPOINTS="tcp://127.0.0.1:1")
     assert "COORD_SECRET" in error_line(2, "get", "k", COORD_ENDPOINTS="tcp://127.0.0.1:1", COORD_SECRET="short")
     assert "COORD_BIND" in error_line(2, "node", "-d", str(directory), COORD_BIND="7400")
     assert "Did you mean COORD_DATA_DIR?" in run("get", "k", COORD_DATADIR=str(directory)).stderr

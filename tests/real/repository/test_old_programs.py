@@ -22,7 +22,8 @@ for old, new in [*MOVED.items(), ("api.cluster", "_features.cluster")]:
         f"import coord.{old} as found",
         f"from {package} import {name} as found",
         f"from coord.{old} import __name__ as name; found = sys.modules[name]",
-        f"found = coord.{old}",
+        # No release loaded the command's modules without an import.
+        f"import coord.{old} as found" if package == "coord.cli" else f"found = coord.{old}",
     ):
         if not os.fork():  # so that one form cannot load the module for the next
             exec(form)

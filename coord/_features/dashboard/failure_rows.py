@@ -20,6 +20,8 @@ def with_failures(
     elections = {election["name"]: election for election in report.get("elections", ())}
     unlisted = report.get("election_count", len(elections)) - len(elections)
     rows: list[dict[str, Any]] = []
+    sessions = report.get("sessions", ())
+    live = {session["owner"] for session in sessions} if len(sessions) == report.get("session_count") else None
     for work, failure in failures.items():
         election = work.name if work.kind == "election" else PLANNER + work.name
         if work.kind == "election":
@@ -29,6 +31,7 @@ def with_failures(
                 elections.setdefault(work.name, _vacant(work.name))
         else:
             is_failing = now < failure.recovers_at
+        retrying = _retrying(failure, elections.get(election), now) if work.kind == "election" else []
         rows.append(
             {
                 "kind": work.kind,
@@ -38,7 +41,7 @@ def with_failures(
                 "item": failure.item,
                 "by": failure.by,
                 "at": failure.at,
-                "retrying": _retrying(failure, elections.get(election), now) if work.kind == "election" else [],
+                "retrying": [one for one in retrying if live is None or one["owner"] in live],
                 "failures": failure.failures,
                 "error": failure.error if tracebacks else first_line(failure.error),
                 "traceback": failure.traceback if tracebacks else None,

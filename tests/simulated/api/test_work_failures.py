@@ -57,6 +57,17 @@ def test_a_crash_loop_is_a_problem_until_it_runs_again(group, kind, seconds):
     assert states(node) == [False]
 
 
+def test_a_candidate_whose_session_has_ended_is_not_retrying(group):
+    group.leader()
+    for name in "a", "c":
+        group[name].on_leader(lambda: 1 / 0)
+    group.run(2)
+    group["c"].stop()
+    group.run(3)
+    [row] = rows(group["b"])
+    assert row["failures"] == 2 and [one["owner"] for one in row["retrying"]] == ["a"]
+
+
 def test_a_healthy_successor_clears_the_problem(group):
     group.leader()
     for name in "a", "c":

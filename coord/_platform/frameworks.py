@@ -135,6 +135,11 @@ def _django_command() -> str:
     return sys.argv[1] if os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__")) else ""
 
 
+def is_command_beside_plugin() -> bool:
+    """Return whether this is a management command of a project whose server gets its work from the Django plugin."""
+    return _django_command() not in ("", "runserver") and "coord.contrib.django.apps" in sys.modules
+
+
 def _django_role() -> Role | None:
     command = _django_command()
     if command == "runserver" and "--noreload" not in sys.argv and os.environ.get("RUN_MAIN") != "true":

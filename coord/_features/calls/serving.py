@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
 
 from coord._platform import forks, frameworks, gunicorn, uwsgi, variables
+from coord._platform.exit_threads import has_children
 from coord._platform.logs import Log
+from coord._platform.modules import is_main_imported_again
 from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:
@@ -31,6 +33,9 @@ UNSERVED_SECONDS = 15.0
 _CHILD_SECONDS = 3.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
+
+#: The processes in which any coordinator has been told to serve.
+_serving_pids: set[int] = set()
 
 
 class Evidence(IntEnum):
@@ -133,6 +138,7 @@ class Serving:
         if evidence <= self.evidence:
             return
         self._requests.add((os.getpid(), evidence))
+        _serving_pids.add(os.getpid())
         is_start = self.explicit and evidence is Evidence.STARTED
         if is_start and self.wanted is not False and (master := frameworks.master()) is not None:
             _log.warning(
@@ -161,9 +167,13 @@ class Serving:
         """Warn unless this process is known not to be a worker. Asking the group could take a test run there."""
         if self.explicit:
             may_be_worker = not self._suspended and self.wanted is not False and frameworks.role() is None
+            may_be_worker = may_be_worker and not frameworks.is_command_beside_plugin()
         else:
             may_be_worker = self.exemption() is None
-        if may_be_worker and not frameworks.is_test_run():
+        # A script that launches its own server, as with `uvicorn.run("main:app")`, leaves its handle unused. The server
+        # loads the application again, in this process or in children, and that copy reports a missing plugin.
+        is_launcher = has_children() or (os.getpid() in _serving_pids and is_main_imported_again())
+        if may_be_worker and not is_launcher and not frameworks.is_test_run():
             _log.warning(
                 "%s declares %s, but runs none of this work, because its coordinator has not started. Use a plugin "
                 "from coord.contrib, which may wait for the first request, or call start(). If only other processes "

@@ -79,6 +79,20 @@ def test_setup_declares_the_jobs_and_starts_nothing(project):
     assert not (project.directory / "coord-data").exists()
 
 
+@pytest.mark.parametrize(("arguments", "is_warned"), [("run_huey", False), ("runserver --noreload", True)])
+def test_only_a_server_is_expected_to_start_the_work(project, arguments, is_warned):
+    source = """
+from coord._platform import logs
+from coord.contrib.django import here
+
+here.schedule("job", 3600)(lambda: None)
+here._caller._check_started()
+logs.flush(60)
+"""
+    (project.directory / "manage.py").write_text(PRELUDE + source)
+    assert ("runs none of this work" in project.python("manage.py", *arguments.split())) == is_warned
+
+
 def test_an_error_in_a_jobs_module_is_raised(project):
     (project.directory / "shop/jobs.py").write_text("import missing_module")
     assert "No module named 'missing_module'" in project.script("", code=1)

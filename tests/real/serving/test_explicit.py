@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 
 import pytest
 
@@ -139,3 +141,36 @@ coord.from_env(data_dir="data").schedule("job", 1)(lambda: print("ran"))
 """
     assert script(directory, source) == ""
     assert not (directory / "data").exists()
+
+
+LAUNCHER = """
+import importlib, multiprocessing, sys
+import coord
+here = coord.from_env(data_dir=sys.argv[1])
+here.schedule("job", 3600)(lambda: None)
+
+def work(is_checked):
+    if sys.argv[2] == "plugin":
+        importlib.import_module("launcher").here.start()
+    here._caller._check_started()
+    is_checked.wait()
+    coord._platform.logs.flush(60)
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context("spawn")
+    is_checked = context.Event()
+    worker = context.Process(target=work, args=[is_checked])
+    worker.start()
+    here._caller._check_started()
+    is_checked.set()
+    worker.join()
+    sys.exit(worker.exitcode)
+"""
+
+
+@pytest.mark.parametrize("setup", ["plugin", "no plugin"])
+def test_a_script_that_launches_workers_is_warned_only_if_they_do_not_serve(directory, setup):
+    (directory / "launcher.py").write_text(LAUNCHER)
+    command = [sys.executable, directory / "launcher.py", directory / "data", setup]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=MAX_WAIT, check=True)
+    assert ("runs none of this work" in done.stderr) == (setup == "no plugin"), done.stderr

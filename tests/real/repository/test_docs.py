@@ -48,7 +48,6 @@ put db/url postgres://10.0.0.6/orders
     "locks": "reports/nightly\nrefunded\n",
     "lock-details": "True\n",
     "monitoring": "",
-    "operating-jobs": "paused\nran\n",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +19,7 @@ from coord._platform import variables
 from coord._platform.paths import expand_path
 from coord.cli.flags import REMOTE
 from coord.cli.output import complain
+from coord.errors import CoordError
 from coord.transports.address import Address, parse_peer
 from coord.transports.ipc import is_listening
 from coord.transports.socket_paths import ATTACH, find_socket
@@ -132,7 +134,15 @@ class Selection:
             return self.connect_member()
         from coord.cli.in_process import InProcessConnection, start_client
 
-        return InProcessConnection.owning(start_client(self.settings(), self.timeout))
+        settings = self.settings()
+        client = start_client(settings, self.timeout)
+        # Members reject a wrong group name, but a store creates that group. Under cron, a warning would be emailed.
+        is_named = self._flags.get("remote_group") or "group" in settings.sources
+        if self.store and not is_named and sys.stderr.isatty():
+            with suppress(CoordError):
+                if not len(client.config):
+                    complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
+        return InProcessConnection.owning(client)
 
     def connect_member(self) -> ControlClient:
         """Connect to the member on this machine, even if COORD_ENDPOINTS is set."""

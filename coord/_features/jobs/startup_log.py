@@ -36,7 +36,7 @@ class StartupLog:
         self._seen.update(entry.name for entry in new)
         first_omitted = new.pop() if len(self._seen) > _LISTED_MAX else None
         if own := [_describe(entry, now) for entry in new if entry.place().rank == 0]:
-            _log.info("Scheduled: %s.", "; ".join(own))
+            _log.info("Scheduled: %s. Other workers may list further schedules.", "; ".join(own))
         if first_omitted is not None and first_omitted.place().rank == 0:
             _log.info("Further schedules are not logged. Run `coord job ls` to list them all.")
 

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 from cli.harness import Process, environment, error_line, output, parsed, run, run_forked
+from coord.cli.main import main
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 from transactions.databases import program
@@ -196,3 +197,16 @@ def test_a_single_attempt_waits_for_a_recovery(at, group, connect, postgres):
     postgres.ask(f"UPDATE coord.log SET wall = wall WHERE group_name = '{group}'", "one")
     done = run_forked("lock", "run", "report", "--timeout", "0", *at, "--", "echo", "ran")
     assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
+
+
+def test_an_empty_default_group_is_reported_on_a_terminal(postgres, url, empty_database, capsys, monkeypatch):
+    def is_reported(*arguments):
+        assert main([*arguments, "--endpoints", f"{url.rpartition('/')[0]}/{empty_database}"]) == 0
+        return "pass --group NAME" in capsys.readouterr().err
+
+    postgres.ask(f"GRANT CREATE ON DATABASE {empty_database} TO app")
+    assert not is_reported("job", "ls")
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    assert not is_reported("job", "ls", "--group", "coord")
+    assert is_reported("put", "k", "v")
+    assert not is_reported("job", "ls")

@@ -569,7 +569,11 @@ async function request(path, options = {}, seconds = 15) {
   }
   if (response.ok && body) return body;
   const isRefused = response.ok || response.type === "opaqueredirect" || [401, 403].includes(response.status);
-  if (isRefused && !(options.method && body?.message))
+  if (options.method && !body?.message && (isRefused || response.status === 400)) {
+    await request("report.json"); // throws if the login has expired
+    throw new Error("The application or a proxy refused this action. If it checks CSRF tokens, exempt the dashboard, which has its own check.");
+  }
+  if (isRefused && !options.method)
     throw new Error("Your login has expired, or you no longer have access. Reload the page to log in.");
   throw new Error(body?.message ? sentence(body.message) : `The server returned status ${response.status}.`);
 }

@@ -47,6 +47,7 @@ class Site:
         self.responses = []
         #: If set, this status, headers and body replace every response, as from a proxy or a login middleware.
         self.intercept = None
+        self.checks_csrf = False
 
     @staticmethod
     def _authorize(environ):
@@ -56,6 +57,9 @@ class Site:
         path = environ["PATH_INFO"].removeprefix(PREFIX)
         if path == "/login":
             answer = "302 Found", [("Location", f"{PREFIX}/"), ("Set-Cookie", "user=ada; Path=/")], b""
+        elif self.checks_csrf and environ["REQUEST_METHOD"] == "POST":
+            environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))
+            answer = "403 Forbidden", [("Content-Type", "text/html")], b"<p>Invalid token"
         else:
             answer = self.intercept
         if answer:
@@ -381,6 +385,14 @@ def test_a_refused_user_and_another_site_change_nothing(app, here, browser):
     assert ("GET", "/", 403) in site.responses
     assert "payroll" not in refused.text("body") and not refused.sections()
     assert here.once("payroll", key="2")(lambda: None).run().outcome == "ran"
+
+
+def test_the_applications_csrf_check_is_not_taken_for_an_expired_login(app, here):
+    run_job(here, "payroll", "1", ago=60, took=1)
+    app.page.until(app.page.jobs)
+    app.page.click(".toggle", "payroll")
+    app.site.checks_csrf = True
+    assert "exempt the dashboard" in click(app.page, "pause")
 
 
 def test_the_page_says_why_its_data_is_stale(browser, here):

@@ -8,6 +8,7 @@ This module must not import gevent or eventlet, so that applications that do not
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 from coord._platform.modules import imported
@@ -18,6 +19,12 @@ def is_gevent_patched() -> bool:
     """Return whether gevent has monkey-patched `threading`."""
     gevent = imported("gevent.monkey")
     return gevent is not None and bool(gevent.is_module_patched("threading"))
+
+
+def aborts_on_closed_socket() -> bool:
+    """Return whether gevent may abort the process if a greenlet polls a closed socket, as it did before 25.8.1."""
+    release = re.match(r"(\d+)\.(\d+)", getattr(imported("gevent"), "__version__", ""))
+    return is_gevent_patched() and release is not None and (int(release[1]), int(release[2])) < (25, 8)
 
 
 def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from typing import Protocol
 
-from coord._platform import exit_threads
+from coord._platform import exit_threads, frameworks, green_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
@@ -77,6 +77,7 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
     if _pid != os.getpid():
         if not _pid:
             _hook_into_exit()
+            _warn_if_exit_aborts()
         _pid = os.getpid()
         _has_main_ended = False
         _grace_started = None
@@ -153,6 +154,16 @@ def _hook_into_exit() -> None:
     # last job has ended, even if the job started after the drain.
     weakref.finalize(_started, bool).detach()
     atexit.register(_finish_before_finalizers)
+
+
+def _warn_if_exit_aborts() -> None:
+    # Werkzeug closes its socket without stopping the greenlet that polls it, and any wait during the exit resumes that
+    # greenlet. Werkzeug offers no way to stop it.
+    if frameworks.is_reloaded_werkzeug_server() and green_threads.aborts_on_closed_socket():
+        _log.warning(
+            "A reload may abort this development server with 'libev: I/O watcher with invalid fd'. This version of "
+            "gevent fails on Werkzeug's closed socket while coord stops. Upgrade to gevent 25.8.1 or later."
+        )
 
 
 def _hook_into_child_exit() -> None:

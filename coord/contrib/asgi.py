@@ -32,6 +32,11 @@ Lifespan = Callable[[Any], AbstractAsyncContextManager[Any]]
 _CONNECT_SECONDS = 3.0
 #: The client address that httpx's ASGITransport reports.
 _HTTPX_CLIENT = ("127.0.0.1", 123)
+#: The messages that refuse a connection of each type.
+_REFUSALS: dict[str, list[dict[str, Any]]] = {
+    "http": [{"type": "http.response.start", "status": 503}, {"type": "http.response.body"}],
+    "websocket": [{"type": "websocket.close"}],
+}
 #: The coordinators whose lifespan an outer middleware handles. Only that one surrounds all of the application's code.
 _handled: ContextVar[tuple[Caller, ...]] = ContextVar("coord.lifespans", default=())
 
@@ -54,6 +59,7 @@ class Middleware:
         self.app = app
         self._here = asynchronous(here)
         self._caller = caller_of(here)
+        self._refuses_requests = False
         # Daphne sends no lifespan events, but runs on Twisted. Under another server, the reactor never starts.
         if hasattr(reactor := sys.modules.get("twisted.internet.reactor"), "callWhenRunning"):
             self._follow(reactor)
@@ -68,6 +74,10 @@ class Middleware:
                 await Relay(self._steps(scope), receive, send).run(self.app, scope)
             finally:
                 _handled.reset(token)
+            return
+        if self._refuses_requests and scope["type"] in _REFUSALS:
+            for message in _REFUSALS[scope["type"]]:
+                await send(dict(message))
             return
         bridge_of(self._here).callbacks.bind()
         if scope["type"] != "lifespan" and self._caller.serving.evidence < Evidence.REQUESTS and _is_real(scope):
@@ -103,6 +113,8 @@ class Middleware:
                 reactor.addSystemEventTrigger("before", "shutdown", finish)
 
         def finish() -> Any:
+            # Daphne has cancelled its requests, but listens until the work ends. A later request could hang its exit.
+            self._refuses_requests = True
             return Deferred.fromFuture(asyncio.ensure_future(steps.finish()))
 
         reactor.callWhenRunning(reactor.callLater, 0, start)  # the event loop starts after the reactor

@@ -306,7 +306,7 @@ def _describe(settings: Settings, keys: Keys | None) -> str:
         role = "part of a single-machine group"
     data = "" if settings.endpoints else f", data_dir {settings.data_dir}"
     security = "" if settings.store else ", with CURVE keys" if keys else ", without CURVE keys"
-    sources = ", ".join(sorted(set(settings.sources.values()))) or "the application's code"
+    sources = ", ".join(["the application's code", *sorted(set(settings.sources.values()))])
     return f"this process is {role} (group {settings.group!r}{data}{security}). Settings from {sources}."
 
 

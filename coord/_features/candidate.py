@@ -558,8 +558,10 @@ class Candidate:
         watchers = loop.engine.own.watchers
         if self._watcher in watchers:
             watchers.remove(self._watcher)
-        arguments = loop.name, self._end_verb, self.name, term.ending
-        _log.log(self._log_level, "%s: no longer %s %r: %s", *arguments, election=self.name, reason=term.ending)
+        # As in the line for the start, the token keeps the rate limit from hiding a term's end.
+        arguments = loop.name, self._end_verb, self.name, term.ending, request_of(term.leadership).token
+        message = "%s: no longer %s %r: %s (token %d)"
+        _log.log(self._log_level, message, *arguments, election=self.name, reason=term.ending)
         with self.condition:
             if self.term is not term:
                 return

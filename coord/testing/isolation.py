@@ -50,7 +50,8 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
 @contextmanager
 def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
-    if caller.loop is not None and caller.loop.running:
+    # In a nested block, the coordinator has been running in the outer block's group.
+    if caller.loop is not None and caller.loop.running and not caller.serving.always:
         _log.warning(
             "%r was already running in its real group. It has now been stopped, and its watches have ended. To keep "
             "tests away from the real group, pass lazy=True and do not use the coordinator at import time.",

@@ -76,6 +76,15 @@ def test_hooks_run_in_each_block_and_decisions_are_not_remembered(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
+def test_a_nested_block_does_not_warn_about_the_real_group(tmp_path, caplog):
+    here = coord.from_env(data_dir=tmp_path / "data")
+    with in_memory(here):
+        here.config["k"] = "outer"
+        with in_memory(here):
+            assert "k" not in here.config
+    assert "real group" not in caplog.text
+
+
 def test_the_real_group_is_unchanged_and_usable_afterwards(tmp_path, caplog):
     here = HANDLES["open"](tmp_path / "data")
     job = here.once("daily", key="today")(lambda: "ran")

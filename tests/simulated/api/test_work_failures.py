@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import uuid
+
 import pytest
 
 import coord
@@ -66,6 +68,18 @@ def test_a_candidate_whose_session_has_ended_is_not_retrying(group):
     group.run(3)
     [row] = rows(group["b"])
     assert row["failures"] == 2 and [one["owner"] for one in row["retrying"]] == ["a"]
+
+
+def test_the_log_has_the_end_of_every_term_of_a_crash_loop(group, caplog, monkeypatch):
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 1e9)
+    caplog.set_level("INFO", "coord")
+    name = uuid.uuid4().hex  # the rate limit also counts the messages of earlier tests
+    election = group["a"].election(name)
+    election.on_elected(lambda: 1 / 0)
+    election.volunteer()
+    group.run(100)
+    group["a"].stop()
+    assert caplog.text.count(f"no longer leads '{name}'") == caplog.text.count(f"elected leader of '{name}'") > 6
 
 
 def test_a_healthy_successor_clears_the_problem(group):

@@ -11,7 +11,7 @@ import coord
 import coord.aio
 from support.waiting import MAX_WAIT
 
-COVERS = (coord.aio.Cluster, coord.aio.ConfigMap, coord.aio.Transactions)
+COVERS = (coord.aio.AsyncJob, coord.aio.Cluster, coord.aio.ConfigMap, coord.aio.Transactions)
 
 
 @pytest.mark.only_on("aio")
@@ -21,6 +21,13 @@ def test_the_synchronous_handles_are_available(entry, here):
     for name in ("cluster", "config", "transactions"):
         assert getattr(wrapped, name).sync is getattr(wrapped.sync, name)
     assert here.has_copy is entry.has_copy
+
+
+@pytest.mark.only_on("aio")
+def test_a_job_has_blocking_methods(here):
+    job = here.target.once("blocking-methods", key="monday")(lambda: None)
+    job.sync.pause()
+    assert [job.sync.resume(), job.sync.resume()] == [True, False]
 
 
 @pytest.mark.only_on("aio")

@@ -128,7 +128,7 @@ class Selection:
         found, sources = _read(*given, "secret", *more, flags=flags)
         return merge({name: found[name] for name in (*given, "secret", "name") if name in found}, sources)
 
-    def connect(self) -> ControlClient:
+    def connect(self, *, expects_data: bool = False) -> ControlClient:
         """Connect to the member on this machine, or start a client of the endpoints in this process."""
         if not self.endpoints:
             return self.connect_member()
@@ -136,9 +136,9 @@ class Selection:
 
         settings = self.settings()
         client = start_client(settings, self.timeout)
-        # Members reject a wrong group name, but a store creates that group. Under cron, a warning would be emailed.
+        # Members reject a wrong group name, but a store creates that group. `lock run` must stay quiet under cron.
         is_named = self._flags.get("remote_group") or "group" in settings.sources
-        if self.store and not is_named and sys.stderr.isatty():
+        if self.store and not is_named and (expects_data or sys.stderr.isatty()):
             with suppress(CoordError):
                 if not len(client.config):
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
@@ -174,7 +174,7 @@ class Selection:
     def read(self) -> ControlClient:
         """Like `connect`, but fall back to the files of a stopped member. Warn if the data may be outdated."""
         try:
-            client = self.connect()
+            client = self.connect(expects_data=True)
         except Unreachable:
             from coord.cli.in_process import InProcessConnection
             from coord.cli.stopped import read_directory

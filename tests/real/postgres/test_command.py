@@ -199,13 +199,14 @@ def test_a_single_attempt_waits_for_a_recovery(at, group, connect, postgres):
     assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
 
 
-def test_an_empty_default_group_is_reported_on_a_terminal(postgres, url, empty_database, capsys, monkeypatch):
+def test_an_empty_default_group_is_reported(postgres, url, empty_database, capsys, monkeypatch):
     def is_reported(*arguments):
         assert main([*arguments, "--endpoints", f"{url.rpartition('/')[0]}/{empty_database}"]) == 0
         return "pass --group NAME" in capsys.readouterr().err
 
     postgres.ask(f"GRANT CREATE ON DATABASE {empty_database} TO app")
-    assert not is_reported("job", "ls")
+    assert is_reported("job", "ls")
+    assert not is_reported("put", "k", "v") and not is_reported("delete", "k")
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     assert not is_reported("job", "ls", "--group", "coord")
     assert is_reported("put", "k", "v")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from coord._consensus.wire.job_pause import Pause
-from coord._features.dashboard.job_rows import is_given_up, next_due, retry_time
+from coord._features.dashboard.job_rows import is_extra_run, is_given_up, next_due, retry_time
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
@@ -56,6 +56,8 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
         yield f"workers:   {', '.join(job.workers) or 'none'}"
     if is_given_up(job):
         yield "retry:     no attempt is left"
+    elif job.state == "failing" and is_extra_run(job):
+        yield "retry:     none, because the run was manual"
     elif job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
         end = "the period ends" if job.schedule is None else "the next due time comes"
         yield f"retry:     not before {zoned_time(retry_at)}, unless {end} first"

@@ -124,7 +124,7 @@ def _run(request: _Request) -> Reply:
     except OutcomeUnknown as error:
         if "is still running" not in str(error):
             raise
-        return {"message": f"{name} has started, and is still running.{paused}"}
+        return {"message": f"{name} has started, and was still running after {_SECONDS:g} s.{paused}"}
     if not has_run:
         return {"message": f"{name} was not run, because its latest due time has already completed.", "completed": True}
     return {"message": f"{name} ran successfully.{paused}"}

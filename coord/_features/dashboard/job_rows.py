@@ -31,9 +31,14 @@ def retry_time(job: JobStatus, now: float) -> float | None:
     if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
         return None
     last = job.attempts[0]
-    if last.retry_at is None or (last.triggered_by and not job.schedule.overdue):  # a backfill or a repeat
+    if last.retry_at is None or is_extra_run(job):
         return None
     return last.retry_at if now < last.retry_at < (next_due(job, now) or 0.0) else None
+
+
+def is_extra_run(job: JobStatus) -> bool:
+    """Return whether the latest attempt was a manual run that the schedule does not need, and so does not retry."""
+    return job.schedule is not None and not job.schedule.overdue and bool(job.attempts[0].triggered_by)
 
 
 def is_given_up(job: JobStatus) -> bool:

@@ -362,6 +362,8 @@ class JobInvocation:
             return "A backfill or a repeat is not retried."
         if not is_recorded:
             return "The run has lost the job's lock, so it may be repeated."
+        if period.trigger is not None:
+            return "A manual run is retried only if the schedule was still waiting for that run."
         return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
 
     def _log_result(self, error: BaseException | None) -> None:

@@ -67,3 +67,11 @@ def test_a_pytz_zone_is_loaded_by_its_name(tmp_path):
     here = coord.from_env(data_dir=tmp_path)
     with in_memory(here):
         assert here.schedule("job", "@daily", tz=Berlin())(lambda due: due.tzinfo)() == ZoneInfo("Europe/Berlin")
+
+
+def test_a_failed_manual_run_announces_no_retry_delay(tmp_path, caplog):
+    with coord.from_env(data_dir=tmp_path, registry=None) as here:
+        job = here.schedule("report", LONG_PERIOD)(lambda: 1 / 0)
+        with pytest.raises(coord.CoordError, match="ZeroDivisionError"):
+            job.trigger(timeout=MAX_WAIT)
+    assert levels(caplog, "A manual run is retried only") == ["ERROR"]

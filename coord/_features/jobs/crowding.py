@@ -26,10 +26,12 @@ def has_room(ages: Iterable[float], workers: int) -> bool:
     return sum(age < _RECENT_SECONDS for age in ages) < share
 
 
-def longest_wait(name: str, window: float) -> float:
+def longest_wait(name: str, window: float, retry: float) -> float:
     """Return how many seconds a run may wait for room, if it must start within `window` seconds.
 
     The result depends on the job's name, because the postponed runs would otherwise all start together.
     """
+    if retry < window:
+        window -= retry  # a failed run must still have time for its first retry
     seconds = min(max(window / 2 - _MARGIN_SECONDS, 0.0), _WAIT_SECONDS_MAX)
     return Jitter(name, seconds).start(0.0, None)

@@ -228,7 +228,11 @@ class JobSettings:
         self.waits = on_busy == "wait"
         #: The timeout for acquiring the job's lock.
         self.timeout = timeout if self.waits else 0
-        self._attempts, self._retry, self._keep, self._backoff = attempts, retry, keep, backoff
+        self._attempts = attempts
+        #: The first retry delay, in seconds.
+        self.retry = retry
+        self._keep = keep
+        self._backoff = backoff
         self._history = KeyHistory()
         self._last_warning: object = None
         if isinstance(self.name, str):
@@ -245,7 +249,7 @@ class JobSettings:
         """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
         passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
-        period = Period(name, check_key(key), explicit, self._attempts, self._retry, self._keep, self._backoff, trigger)
+        period = Period(name, check_key(key), explicit, self._attempts, self.retry, self._keep, self._backoff, trigger)
         period = period._replace(is_scheduled=self._is_scheduled)
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None

@@ -385,7 +385,8 @@ class Timer:
 
     def _postpone(self, entry: Turn, now: float) -> bool:
         """Let the schedule wait for room. Return False if its run cannot wait any longer."""
-        until = self._postponed.setdefault(entry.name, now + longest_wait(entry.name, entry.plan.window(now)))
+        wait = longest_wait(entry.name, entry.plan.window(now), entry.schedule.job.retry)
+        until = self._postponed.setdefault(entry.name, now + wait)
         if now < until:
             self._set_wake(entry.name, until)
         return now < until

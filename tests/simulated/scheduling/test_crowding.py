@@ -44,3 +44,10 @@ def test_long_runs_cost_no_other_run(monkeypatch, grace, latest):
         site.run_until(NOON + latest)
         assert sum(run.name != "tick" for run in site.runs) == JOBS
         assert set(site.dues("tick")) >= {NOON + second for second in range(0, latest, 2)}
+
+
+def test_a_postponed_run_leaves_time_for_its_retry(monkeypatch):
+    with Deployment(NOON - 5, members=1) as site:
+        declare_crowd(site, monkeypatch, HOUR, grace=66)  # the default retry delay is 60 s
+        site.run_until(NOON + 3)
+        assert len(site.runs) == JOBS

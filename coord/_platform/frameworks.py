@@ -13,7 +13,8 @@ import sys
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from coord._platform import gunicorn, uwsgi
+from coord._platform import forks, gunicorn, uwsgi
+from coord._platform.exit_threads import has_children
 from coord._platform.instances import instances
 from coord._platform.modules import imported
 from coord._platform.platforms import program_name
@@ -133,6 +134,12 @@ def _django_command() -> str:
     if "django.core.management" not in sys.modules or len(getattr(sys, "argv", ())) < 2:
         return ""
     return sys.argv[1] if os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__")) else ""
+
+
+def supervises_asgi_workers() -> bool:
+    """Return whether this process seems to have started an ASGI server's workers, as `uvicorn.run` does."""
+    has_server = any(name in sys.modules for name in ("uvicorn", "hypercorn", "granian"))
+    return has_server and has_children() and not forks.is_multiprocessing_child()
 
 
 def is_command_beside_plugin() -> bool:

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
 
 from coord._platform import forks, frameworks, gunicorn, uwsgi, variables
-from coord._platform.exit_threads import has_children
 from coord._platform.logs import Log
 from coord._platform.modules import is_main_imported_again
 from coord.errors import ConfigurationError, CoordError
@@ -172,7 +171,8 @@ class Serving:
             may_be_worker = self.exemption() is None
         # A script that launches its own server, as with `uvicorn.run("main:app")`, leaves its handle unused. The server
         # loads the application again, in this process or in children, and that copy reports a missing plugin.
-        is_launcher = has_children() or (os.getpid() in _serving_pids and is_main_imported_again())
+        has_serving_copy = os.getpid() in _serving_pids and is_main_imported_again()
+        is_launcher = has_serving_copy or frameworks.supervises_asgi_workers()
         if may_be_worker and not is_launcher and not frameworks.is_test_run():
             _log.warning(
                 "%s declares %s, but runs none of this work, because its coordinator has not started. Use a plugin "

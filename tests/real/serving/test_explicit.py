@@ -150,13 +150,15 @@ here = coord.from_env(data_dir=sys.argv[1])
 here.schedule("job", 3600)(lambda: None)
 
 def work(is_checked):
-    if sys.argv[2] == "plugin":
+    if sys.argv[2] != "no plugin":
         importlib.import_module("launcher").here.start()
     here._caller._check_started()
     is_checked.wait()
     coord._platform.logs.flush(60)
 
 if __name__ == "__main__":
+    if sys.argv[2] != "no server":
+        import uvicorn
     context = multiprocessing.get_context("spawn")
     is_checked = context.Event()
     worker = context.Process(target=work, args=[is_checked])
@@ -168,9 +170,10 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("setup", ["plugin", "no plugin"])
+@pytest.mark.parametrize("setup", ["plugin", "no plugin", "no server"])
 def test_a_script_that_launches_workers_is_warned_only_if_they_do_not_serve(directory, setup):
+    pytest.importorskip("uvicorn")
     (directory / "launcher.py").write_text(LAUNCHER)
     command = [sys.executable, directory / "launcher.py", directory / "data", setup]
     done = subprocess.run(command, capture_output=True, text=True, timeout=MAX_WAIT, check=True)
-    assert ("runs none of this work" in done.stderr) == (setup == "no plugin"), done.stderr
+    assert ("runs none of this work" in done.stderr) == (setup != "plugin"), done.stderr

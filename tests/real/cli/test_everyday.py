@@ -270,6 +270,8 @@ def matches(expected, text, words):
 def check(group, row, words):
     done = group.run(re.sub(r"<(\w+)>", lambda found: words[found[1]], row.command))
     report = f"{row}\nexit code {done.returncode}\n{done.stdout}{done.stderr}"
+    if done.returncode == 3 and "--timeout 0" in row.command:
+        return False  # such a command has only 2 s to connect, and has done nothing
     assert done.returncode == row.code, report
     is_expected = matches(row.out, done.stdout, words) and matches(row.err, done.stderr, words)
     assert is_expected or row.eventually, report

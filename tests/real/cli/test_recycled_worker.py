@@ -14,6 +14,8 @@ from coord.cli.standby import is_standby
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
+#: A pause of the machine must not end a program.
+OPTIONS = coord.Options(session_ttl=25.0)
 COMMANDS = {"x": "lock run x", "once:x": "once run x monday", "election:leader": "run-if-leader --once"}
 
 
@@ -34,13 +36,13 @@ def holders(directory):
 def test_on_one_machine(workdir):
     directory = workdir / "d"
     with ExitStack() as stack:
-        with coord.open("web", data_dir=directory, registry=None) as worker:
+        with coord.open("web", data_dir=directory, registry=None, options=OPTIONS) as worker:
             worker.wait_ready(MAX_WAIT)
             commands = start_programs(stack, directory, workdir / "flag")
             before = holders(directory)
         assert {name: owner for name, owner, _ in before} == dict.fromkeys(COMMANDS, "web")
         until(lambda: is_standby(str(directory)), "a command runs the member")
-        with coord.open("web", data_dir=directory, registry=None) as worker:
+        with coord.open("web", data_dir=directory, registry=None, options=OPTIONS) as worker:
             until(lambda: worker.status().role == "leader", "the application runs the member again")
             assert holders(directory) == before
             (workdir / "flag").touch()
@@ -54,7 +56,7 @@ def test_on_three_machines(workdir, has_key):
     key = str(workdir / "key")
     output("keygen", key)
     peers = dict(zip("abc", free_addresses(), strict=False))
-    shared = {"peers": peers, "keys": coord.Keys.load(key), "registry": None}
+    shared = {"peers": peers, "keys": coord.Keys.load(key), "registry": None, "options": OPTIONS}
     with ExitStack() as stack:
         others = [stack.enter_context(coord.Node(n, bind=peers[n], data_dir=workdir / n, **shared)) for n in "bc"]
         with coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared) as worker:

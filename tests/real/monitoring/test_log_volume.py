@@ -28,7 +28,7 @@ here = coord.from_env(data_dir="data", metrics=int(sys.argv[1]), options=coord.O
 started = threading.Barrier(5)
 listed = threading.Event()
 logging.getLogger("coord.jobs").addFilter(lambda record: listed.set() or True)
-here.schedule("report", "@yearly")(lambda: None)
+here.schedule("report", "0 2 29 2 *")(lambda: None)
 here.on_leader(lambda leadership: started.wait())
 here.shards("items", count=3).on_assigned(lambda shard: (started.wait(), shard.stopping.wait()))
 with here.lock("migrate"):
@@ -42,7 +42,7 @@ listed.wait()
 def test_a_healthy_process_logs_its_deployment_and_its_leadership(directory):  # noqa: F811
     log = run("-c", HEALTHY, str(free_port()), directory=directory)
     lines = without_load_warnings(log).splitlines()
-    (scheduled,) = [line for line in lines if "Scheduled: 'report' (0 0 1 1 *, UTC)" in line]
+    (scheduled,) = [line for line in lines if "Scheduled: 'report' (0 2 29 2 *, UTC)" in line]
     deployment, elected, resigned = [line for line in lines if line != scheduled]
     assert "this process is part of a single-machine group" in deployment
     assert "elected leader of 'leader'" in elected

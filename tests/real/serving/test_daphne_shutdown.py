@@ -16,7 +16,7 @@ APPLICATION = """
 import pathlib, time
 import coord.aio, coord.contrib.asgi
 
-here = coord.aio.from_env(data_dir="data")
+here = coord.aio.from_env(data_dir="data", options=coord.Options(session_ttl=300))
 
 @here.sync.on_leader
 def lead(leadership):

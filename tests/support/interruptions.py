@@ -3,7 +3,10 @@
 import itertools
 import sys
 
+from support.work import without_collections
 
+
+@without_collections()
 def at_line(number, act, call, inside):
     """Run `call`, and run `act` before line `number` of the lines that `inside` and its callees execute. Return False
     if they execute fewer lines."""

@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable
+from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
 
+@contextmanager
+def without_collections():
+    """Pause the cyclic collector. A trace function would also see its callbacks and the finalizers of other tests."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@without_collections()
 def events(work: Callable[[], object]) -> int:
     """Return the number of trace events (lines, calls and returns) while `work` runs."""
     count = 0

@@ -18,6 +18,7 @@ from coord.testing.participants import HookedParticipant
 from coord.transports.inline_connection import InlineConnection
 from support.time_limits import SoftTimeLimit, assert_reaches_caller, expire, run_handler
 from support.waiting import MAX_WAIT, until
+from support.work import without_collections
 
 
 @pytest.fixture(scope="module")
@@ -110,6 +111,7 @@ def test_each_form_of_handler(handler):
         threads.attempt(partial(run_handler, handler))
 
 
+@without_collections()
 def python_calls_during(function):
     calls = []
     sys.setprofile(lambda frame, event, argument: event == "call" and calls.append(frame.f_code.co_name))

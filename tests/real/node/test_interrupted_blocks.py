@@ -20,6 +20,7 @@ import coord.aio
 from coord._features import blocks
 from coord._features.calls.caller import caller_of
 from support.waiting import MAX_WAIT, until
+from support.work import without_collections
 
 # An exception may come between the call of an async function and its `await`.
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -301,6 +302,7 @@ def test_a_forked_child_that_leaves_the_block_releases_nothing(here):
             os._exit(0)
 
 
+@without_collections()
 def test_the_work_of_a_block_does_not_grow_with_other_open_blocks(alone):
     def lines(name):
         count, before = itertools.count(), sys.gettrace()

@@ -14,6 +14,7 @@ from coord._features.calls.config_writes import put_arguments
 from remote import simulation as simulation_module
 from remote.reads import ReadSimulation
 from remote.simulation import NAMES, OPTIONS
+from support.work import without_collections
 
 
 def quiet_watch(monkeypatch, **options):
@@ -55,6 +56,7 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
     assert next(watch).value == 2
 
 
+@without_collections()
 def lines_for_writes(unrelated: int) -> int:
     """Count the lines that members and a client run for two writes, beside so many watchers of each kind. Each is
     the cheapest of twenty, because a heartbeat may fall into any write."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import IO, Any
 
 if sys.platform == "win32":
     from coord._platform import windows_files as _system
@@ -35,3 +36,9 @@ is_private = _system.is_private
 is_write_protected = _system.is_write_protected
 describe_access = _system.describe_access
 restrict_command = _system.restrict_command
+
+
+def open_stream(path: str, flags: int, mode: str, **options: Any) -> IO[Any]:
+    """Open a file with `open_file` and exactly these flags. `mode` and `options` are those of `open`."""
+    # If `open` fails, it closes its opener's file descriptor, but not one that it was passed.
+    return open(path, mode, opener=lambda *_: open_file(path, flags), **options)

@@ -253,7 +253,7 @@ class ProcessRegistry:
         self._written += len(lines)
         flags = os.O_WRONLY | os.O_CREAT | files.NO_FOLLOW | (os.O_TRUNC if mode == "w" else os.O_APPEND)
         try:
-            with open(files.open_file(self._path, flags), mode, encoding="utf-8", newline="") as file:
+            with files.open_stream(self._path, flags, mode, encoding="utf-8", newline="") as file:
                 keep_owner(self._path, file.fileno())
                 file.write("".join(lines))
         except OSError as error:

@@ -18,7 +18,7 @@ from enum import Enum, auto
 from coord._consensus.storage.directory import boot_id
 from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
-from coord._platform.files import NO_FOLLOW, open_file, read_at, write_at
+from coord._platform.files import NO_FOLLOW, open_stream, read_at, write_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import keep_owner
 
@@ -129,7 +129,7 @@ def _stamp(descriptor: int) -> bytes:
 def used_since_boot(directory: str) -> bool:
     """Return whether the directory has a lock file, or a copy of one, that was created since this machine booted."""
     for name in _names(directory):
-        with ignoring(OSError), open(open_file(f"{directory}/{PREFIX}{name}", os.O_RDONLY | NO_FOLLOW), "rb") as file:
+        with ignoring(OSError), open_stream(f"{directory}/{PREFIX}{name}", os.O_RDONLY | NO_FOLLOW, "rb") as file:
             if read_at(file.fileno(), _STAMP_BYTES, _VERSION_BYTES).startswith(boot_id() + b" "):
                 return True
     return False
@@ -162,7 +162,7 @@ def versions_below(directory: str, limit: int) -> set[int]:
         if name == file or name.startswith(_MEMBER):
             continue
         try:
-            with open(open_file(f"{directory}/{file}", os.O_RDONLY | NO_FOLLOW), "rb") as opened:
+            with open_stream(f"{directory}/{file}", os.O_RDONLY | NO_FOLLOW, "rb") as opened:
                 text = opened.read(_VERSION_BYTES).strip()
         except (FileNotFoundError, PermissionError):
             continue  # it has just ended, or another user left it behind

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from coord._platform.files import NO_FOLLOW, open_file, remove, write_at
+from coord._platform.files import NO_FOLLOW, open_stream, remove, write_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import LOCK, keep_owner
 
@@ -32,7 +32,7 @@ class Recorder:
             return True  # the disk was full at the start
         numbers, found = [before[0], index], _encode(*before)
         # One file descriptor for both steps, so that the write cannot hide a replacement of the file after the read.
-        with ignoring(OSError), open(open_file(self._path, os.O_RDWR | NO_FOLLOW), "r+b", buffering=0) as file:
+        with ignoring(OSError), open_stream(self._path, os.O_RDWR | NO_FOLLOW, "r+b", buffering=0) as file:
             found = file.read(_FILE_BYTES)
             if found != _encode(*numbers):
                 write_at(file.fileno(), _encode(*numbers), 0)
@@ -82,7 +82,7 @@ def _lock_inode(directory: str) -> int:
 
 def _read(path: str) -> list[int]:
     try:
-        with open(open_file(path, os.O_RDONLY | NO_FOLLOW), "rb") as file:
+        with open_stream(path, os.O_RDONLY | NO_FOLLOW, "rb") as file:
             return [int(word) for word in file.read(_FILE_BYTES).split()]
     except (OSError, ValueError) as error:
         reraise_interrupt(error)
@@ -90,7 +90,7 @@ def _read(path: str) -> list[int]:
 
 
 def _write(path: str, *numbers: int) -> None:
-    with open(open_file(path, os.O_WRONLY | os.O_CREAT | NO_FOLLOW), "wb", buffering=0) as file:
+    with open_stream(path, os.O_WRONLY | os.O_CREAT | NO_FOLLOW, "wb", buffering=0) as file:
         keep_owner(path, file.fileno())
         file.write(_encode(*numbers))
 

@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from ctypes import c_uint32, c_void_p, c_wchar_p
 from types import SimpleNamespace
 
@@ -199,3 +199,13 @@ def test_a_128_bit_inode_does_not_look_like_a_restore(tmp_path, monkeypatch):
     recorder = position.Recorder(str(tmp_path))
     assert recorder.advance(10**9)
     assert recorder.advance(10**9 + 1)
+
+
+@pytest.mark.posix
+def test_a_directory_in_place_of_a_file_leaks_no_descriptor(tmp_path):
+    directory = tmp_path / "position"
+    directory.mkdir()
+    assert not position.is_copy(str(tmp_path))
+    for descriptor in range(4096):
+        with suppress(OSError):
+            assert not os.path.samestat(os.fstat(descriptor), directory.stat())

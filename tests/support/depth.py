@@ -54,7 +54,7 @@ NEWEST = [
     )
 ]
 #: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
-COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": [TESTS / "real/serving"]}
+COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": [TESTS / "real/serving"], "alone": [TESTS / "real/campaigns"]}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -82,8 +82,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _depth_of(item: pytest.Item) -> str:
     if _is_listed(item.path, "quick") and _has_quick_entry_point(item):
         return "quick"
-    if _is_listed(item.path, "oldest") and item.get_closest_marker("oldest"):
-        return "oldest"
+    for marker in ("oldest", "alone"):
+        if _is_listed(item.path, marker) and item.get_closest_marker(marker):
+            return marker
     return "newest" if _is_listed(item.path, "newest") else "rest"
 
 

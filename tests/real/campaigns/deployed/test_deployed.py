@@ -11,6 +11,10 @@ from campaigns.deployed.campaign import run
 from campaigns.deployed.injection import FAULTS
 from campaigns.faults.network import namespaces_allowed
 
+# The load fills two cores, and its writes do not slow down when the group does. With a fifth of that CPU time, no read
+# meets its timeout. Linux also shares the CPU equally among sessions, so the four hosts would starve other tests.
+pytestmark = pytest.mark.alone
+
 ONE_OF_EACH_FAMILY = (
     injection.isolate_leader,
     injection.reset_to_leader,

@@ -43,6 +43,7 @@ def test_every_attack_has_an_expected_rejection_reason() -> None:
     assert {**UNKNOWN_PEERS, **CLIENTS}.keys() == ATTACKS.keys()
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize(
     "attacks", [UNKNOWN_PEERS, pytest.param(CLIENTS, marks=pytest.mark.slow)], ids=["unknown peers", "clients"]
 )

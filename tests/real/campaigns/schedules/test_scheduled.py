@@ -10,7 +10,8 @@ from campaigns.schedules import faults, journal
 from schedules.fleet import Fleet
 from support.releases import RELEASE_0_3, unpack
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the faults read /proc")
+# If a helper process starts too slowly, a worker runs the member instead, and freezing that worker stalls the group.
+pytestmark = [pytest.mark.alone, pytest.mark.skipif(sys.platform != "linux", reason="the faults read /proc")]
 
 #: No session expires, so another worker must step in while the stalled worker still counts as live.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}

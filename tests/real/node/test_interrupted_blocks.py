@@ -112,7 +112,12 @@ def check_every_line(here, name, action, depth=None):
     gc.collect()  # while the warning filter applies
 
 
-@pytest.fixture(params=["node", pytest.param("worker", marks=pytest.mark.slow)])
+# After a slow inline call, a worker dials again. An exception may then come before the new socket has an owner, so
+# Python closes it when the exception is freed.
+redials = pytest.mark.filterwarnings("ignore:unclosed <socket.socket:ResourceWarning")
+
+
+@pytest.fixture(params=["node", pytest.param("worker", marks=[pytest.mark.slow, redials])])
 def here(request, directory):
     if request.param == "node":
         yield request.getfixturevalue("alone")

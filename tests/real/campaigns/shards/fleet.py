@@ -46,8 +46,6 @@ class ShardedFleet(LoopbackFleet):
         self.journal = journal.Journal(directory / JOURNAL)
         #: The workers that were killed, terminated or paused one by one.
         self._absent: set[int] = set()
-        if elastic:
-            self.freeze_wall_clock()
 
     def start(self, **arguments: Any) -> Pod:
         number = len(self.pods)

@@ -30,10 +30,11 @@ class Recorder:
         before = self._numbers
         if not before:
             return True  # the disk was full at the start
-        numbers, found = [before[0], index], _encode(*before)
+        numbers = [before[0], index]
+        found = _encode(*before)
         # One file descriptor for both steps, so that the write cannot hide a replacement of the file after the read.
         with ignoring(OSError), open_stream(self._path, os.O_RDWR | NO_FOLLOW, "r+b", buffering=0) as file:
-            found = file.read(_FILE_BYTES)
+            found = bytes(file.read(_FILE_BYTES))
             if found != _encode(*numbers):
                 write_at(file.fileno(), _encode(*numbers), 0)
             self._numbers = numbers

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from support.node_group import QUICK, Group, PartitionableNode, converged
+from support.node_group import QUICK, STEADY, Group, PartitionableNode, converged
 from support.waiting import MAX_WAIT, until
 
 
@@ -44,7 +44,8 @@ def newcomer(
 
 @pytest.fixture
 def durable(make_group: Callable[..., Group]) -> Group:
-    group = make_group(durable=True)
+    # The tests choose members by role, so a pause must not change the leader. Some wait for an election timeout.
+    group = make_group(durable=True, options=STEADY, election_timeout=(2.0, 2.5))
     group.start()
     group.leader().config["k"] = 1
     return group
@@ -152,8 +153,8 @@ def _start_and_write(node: coord.Node) -> None:
     replicating the removal."""
     node.start()
     with contextlib.suppress(coord.OutcomeUnknown):
-        node.config.put("k", 3, timeout=3.0)
-    node.config.put("k", 3, timeout=3.0)
+        node.config.put("k", 3)
+    node.config.put("k", 3)
 
 
 @pytest.mark.parametrize("asked", ["itself", "another"])
@@ -172,6 +173,7 @@ def test_a_lost_disk_is_refused_by_name_and_then_replaced(durable: Group, direct
     shutil.rmtree(os.path.join(directory, f"{lost}.data"))
     durable.start(lost)
     wiped = durable.nodes[lost]
+    until(lambda: wiped._caller.running_loop().engine.refusals.reason, "it is refused")
     with pytest.raises(coord.IdentityError, match="replace the member"):
         wiped.config.put("k", 2, timeout=2.0)
     others = [name for name in durable.nodes if name != lost]

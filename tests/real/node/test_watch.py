@@ -76,7 +76,8 @@ def test_a_watch_opened_after_the_stop_raises_closed_error() -> None:
 def test_a_watch_outlives_a_change_of_leader_and_the_restart_of_others(make_group: Callable[..., Group]) -> None:
     group = make_group(durable=True)
     group.start()
-    leader, follower = group.leader().name, group.followers()[0]
+    leader = group.leader().name
+    follower = next(node for name, node in group.nodes.items() if name != leader)
     with follower.config.watch("k", conflate=False) as watch:
         follower.config["k1"] = 1
         group.stop(leader)

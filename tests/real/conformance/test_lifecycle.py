@@ -162,14 +162,17 @@ def test_a_with_statement_starts_and_stops(create):
 
 
 def test_a_callback_may_stop_its_coordinator(here, other):
+    written = threading.Event()
     stopped = threading.Event()
 
     def stop(event):
+        written.wait(MAX_WAIT)  # if the only member stops first, the writer may get no response
         here.stop()
         stopped.set()
 
     here.config.watch("k", callback=stop)
     other.config["k"] = 1
+    written.set()
     assert stopped.wait(MAX_WAIT) and here.wait(MAX_WAIT)
 
 

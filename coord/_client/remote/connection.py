@@ -139,6 +139,8 @@ class MemberConnection:
         self._spares_ping = False
         #: The last reported age of the attached member's state, in nanoseconds.
         self._member_age = 0
+        #: The member was lagging before the latest health check.
+        self._was_lagging = False
         #: The newest config revision in a ping response: from the attached member, and from any member.
         self._member_revision = self._pinged_revision = 0
 
@@ -175,9 +177,10 @@ class MemberConnection:
         if self._missed_pings >= _UNANSWERED_MAX:
             self._detach(f"{self.member_name!r} stopped responding")
             return
-        if self._renewals_sent > _UNANSWERED_MAX or self._member_is_lagging():
-            # The member responds, but may be partitioned from the group or out of disk space.
-            self.selector.start_search(now)
+        if self._renewals_sent > _UNANSWERED_MAX:
+            # The member responds, but may be partitioned from the group.
+            self.selector.start_search(now, self.member_name)
+        self._was_lagging = self._member_is_lagging()
         self._ping(now)
         # A renewal is due as often, so both are sent in one loop iteration.
         self._owner.own.renew_now()
@@ -185,7 +188,7 @@ class MemberConnection:
     def _member_is_lagging(self) -> bool:
         """Return whether the attached member is lagging behind the group.
 
-        A lagging member may still renew sessions, but it cannot answer commands.
+        A lagging member, such as one with a full disk, may still renew sessions, but it cannot answer commands.
         """
         return self._member_age > _TIMEOUTS_BEHIND * self._owner.options.election_timeout[1] * NANOSECONDS
 
@@ -407,6 +410,9 @@ class MemberConnection:
         the latest ping response. See `RenewedWithAge`.
         """
         self._member_age = age
+        # One report is not enough: a member that has just started lags until it hears from the leader.
+        if self._was_lagging and self._member_is_lagging():
+            self.selector.start_search(self._owner.now, self.member_name)
         if age < NEVER:
             self.confirm(self._pinged_revision, sent_at - age / NANOSECONDS)
 

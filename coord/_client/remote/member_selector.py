@@ -73,6 +73,8 @@ class MemberSelector:
         self.attached_address: str | None = None
         #: The attached member is unhealthy. The client stays attached until it finds another member.
         self.member_unhealthy = False
+        #: The address that the unhealthy member advertises. A worker is attached to it at a local address instead.
+        self._unhealthy_address: str | None = None
         #: The reason for the last failed attempt or disconnection, by address.
         self.why: dict[str, str] = {}
         #: Addresses being dialled: when to send Hello next, and when to give up.
@@ -213,9 +215,10 @@ class MemberSelector:
             and self._preferred in (None, self.attached_address)
         )
 
-    def start_search(self, now: float) -> None:
-        """Start searching for another member, because the attached member is unhealthy."""
+    def start_search(self, now: float, member: str) -> None:
+        """Start searching for another member, because the attached member, whose name is `member`, is unhealthy."""
         if not self.member_unhealthy:
+            self._unhealthy_address = self.address_of(member)
             self.member_unhealthy, self._round, self._next_at = True, None, now
 
     def stop_search(self, now: float) -> None:
@@ -251,6 +254,9 @@ class MemberSelector:
         if self._preferred is not None and self.on_fallback and not self.member_unhealthy:
             return [self._preferred]
         addresses = [address for address in self.addresses() if address != self.attached_address]
+        if self.member_unhealthy:
+            # The member would drop the current connection in favour of the new one.
+            addresses = [address for address in addresses if address != self._unhealthy_address]
         self._rng.shuffle(addresses)
         leader = self._members.get(self._leader) if self._prefer_leader else None
 

@@ -12,6 +12,7 @@ import coord
 from coord._client.lease import SUSPENDED, VALID
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._client.lock_request import HELD as REQUEST_HELD
+from coord._client.remote.connection import NEVER
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._client.remote.queries import Query
@@ -281,6 +282,28 @@ def test_it_leaves_a_member_that_renews_sessions_but_lags() -> None:
         harness.remote.connection.selector.attached_address == B
         and "is lagging behind" in harness.remote.connection.selector.report()
     )
+
+
+def test_it_stays_with_a_member_that_lagged_only_at_its_start() -> None:
+    """A worker's first ping usually reaches a restarted member before the leader does."""
+    harness = Harness()
+    harness.open()
+    for age in (NEVER, 0, 0):
+        (ping,) = harness.heard(QueryRequest)
+        harness.hear(QueryResponse(ping.number, 1, OK, (0, age)))
+        harness.iterate(OPTIONS.keepalive)
+        assert list(harness.peers) == [A]
+
+
+def test_a_search_skips_the_other_address_of_the_attached_member() -> None:
+    """A member has one connection for each client, so a second one would end the calls on the first."""
+    harness = Harness()
+    session = harness.open()
+    harness.remote.connection.learn("b", [("a", B, True)])
+    for age in range(8):
+        _renew_with_age(harness, session, age)
+        assert list(harness.peers) == [A]
+    assert harness.remote.connection.selector.member_unhealthy
 
 
 def test_it_stays_with_a_member_that_recovers() -> None:

@@ -94,8 +94,8 @@ def test_all_members_are_tried_if_the_remote_member_has_no_quorum(selector: Host
     selector.lost("it died", 10.0)
     selector.found(OTHER, 10.0)
     selector.poll(10.0)
-    selector.start_search(11.0)
-    selector.start_search(11.1)
+    selector.start_search(11.0, "b")
+    selector.start_search(11.1, "b")
     assert {HERE, THIRD} <= dialled_within(selector, 11.0, 3.0)
     selector.stop_search(12.0)
     assert selector.dialled.keys() <= {HERE} and not selector.settled
@@ -103,7 +103,7 @@ def test_all_members_are_tried_if_the_remote_member_has_no_quorum(selector: Host
 
 
 def test_the_selector_stays_local_if_the_quorum_returns_during_a_search(selector: HostSelector) -> None:
-    selector.start_search(11.0)
+    selector.start_search(11.0, "a")
     assert {OTHER, THIRD} <= dialled_within(selector, 11.0, 3.0)
     selector.stop_search(12.0)
     assert selector.settled and selector.attached_address == HERE

@@ -8,11 +8,9 @@ application's locks.
 
 from __future__ import annotations
 
-import _thread
 import os
 import sys
 import threading
-import time
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -20,7 +18,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from coord._platform import gil, green_threads, uwsgi
+from coord._platform import gil, uwsgi
 from coord._platform.modules import imported
 
 T = TypeVar("T")
@@ -30,7 +28,7 @@ _LOCK_WAIT_SECONDS = 1.0
 #: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
 _POSTPONING_SECONDS = 0.25
 #: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
-#: nothing, and a server has time to set up its worker: to change the user, close files, or apply gevent's patches.
+#: nothing, and a server has time to set up its worker: to change the user or close files.
 SETTLE_SECONDS = 1.0
 
 
@@ -163,22 +161,8 @@ def unregister(obj: ForkAware) -> None:
     _started.discard(obj)
 
 
-def call_later(seconds: float, function: Callable[[], object]) -> None:
-    """Call `function` on a new thread after `seconds`. Safe in a child's fork hook.
-
-    Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
-    single-threaded process.
-    """
-    if _execs:
-        return
-    call = green_threads.on_this_hub(function)
-
-    def wait_and_call() -> None:
-        time.sleep(seconds)
-        call()
-
-    # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
-    _thread.start_new_thread(wait_and_call, ())
+def is_about_to_exec() -> bool:
+    return _execs
 
 
 def is_multiprocessing_child() -> bool:

@@ -21,6 +21,11 @@ def is_gevent_patched() -> bool:
     return gevent is not None and bool(gevent.is_module_patched("threading"))
 
 
+def may_patch_later() -> bool:
+    """Return whether gevent is imported but has not patched `threading`, as in a new gevent worker of gunicorn."""
+    return imported("gevent") is not None and not is_gevent_patched()
+
+
 def aborts_on_closed_socket() -> bool:
     """Return whether gevent may abort the process if a greenlet polls a closed socket, as it did before 25.8.1."""
     release = re.match(r"(\d+)\.(\d+)", getattr(imported("gevent"), "__version__", ""))
@@ -32,8 +37,7 @@ def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:
 
     If gevent has patched `threading` by the time of the call, `function` runs in a greenlet of the current thread.
     Without the wrapper, any greenlets that it started would die with the other thread.
-
-    gunicorn's gevent worker imports gevent before the fork, and applies the patches after it."""
+    """
     gevent = imported("gevent")
     if gevent is None or is_gevent_patched():
         return function

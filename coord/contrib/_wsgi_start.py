@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from coord._features.calls.caller import Caller
 from coord._features.calls.serving import Evidence
-from coord._platform import forks, frameworks, gunicorn, modules, uwsgi
+from coord._platform import delayed, forks, frameworks, gunicorn, modules, uwsgi
 from coord.contrib._plugin import check_sigterm, serve_in_background
 
 #: Seconds between two checks of whether the server has loaded the application.
@@ -67,7 +67,7 @@ def _after_fork() -> None:
 
     for caller, pid in list(_loaded_in.items()):
         if pid == os.getppid() and (uwsgi.is_host() or gunicorn.is_host()):
-            forks.call_later(forks.SETTLE_SECONDS, partial(serve_if_worker, caller))
+            delayed.call_later(forks.SETTLE_SECONDS, partial(serve_if_worker, caller))
 
 
 def serve_once_loaded(caller: Caller, fallback_seconds: float) -> None:

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from coord._client.outage import Outage
 from coord._features.calls.caller import Caller
-from coord._platform import forks, startups, uwsgi
+from coord._platform import delayed, forks, startups, uwsgi
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.shutdown import FINISH_SECONDS
@@ -304,7 +304,7 @@ class Lifecycle:
         self._inherited = caller.serving.inherited = inherited
         forks.register(caller)
         if inherited and (caller.activities(served=True) or caller.activities(served=False)):
-            forks.call_later(forks.SETTLE_SECONDS, self._resume_activities)
+            delayed.call_later(forks.SETTLE_SECONDS, self._resume_activities)
 
     def attach_soon(self) -> None:
         if self._inherited and not uwsgi.forks_without_hooks():

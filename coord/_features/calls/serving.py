@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
 
-from coord._platform import forks, frameworks, gunicorn, uwsgi, variables
+from coord._platform import delayed, forks, frameworks, gunicorn, uwsgi, variables
 from coord._platform.logs import Log
 from coord._platform.modules import is_main_imported_again
 from coord.errors import ConfigurationError, CoordError
@@ -160,7 +160,7 @@ class Serving:
         self.expects_start = True
         find = WeakMethod(check)
         # A short script ends sooner, and stays quiet.
-        forks.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, lambda: (find() or bool)())
+        delayed.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, lambda: (find() or bool)())
 
     def report_unstarted(self, name: str, work: list[str]) -> None:
         """Warn unless this process is known not to be a worker. Asking the group could take a test run there."""

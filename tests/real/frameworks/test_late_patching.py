@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import run
+from coord._platform.forks import SETTLE_SECONDS
+from frameworks.server import Server, run
+from support.waiting import until
 
 _WITHOUT_HELPER = """
 import sys
@@ -35,3 +37,36 @@ def test_no_module_keeps_the_unpatched_queue() -> None:
     sources = {file.name: file.read_text() for file in files if file.suffix == ".py"}
     assert "disk.py" in sources
     assert [name for name, text in sources.items() if re.search(r"^from queue import", text, re.MULTILINE)] == []
+
+
+APPLICATION = """
+import datetime, os, pathlib
+import coord, flask
+from coord.contrib.flask import Coord
+
+here = coord.from_env(data_dir=os.environ["DATA"])
+web = flask.Flask(__name__)
+Coord(here, web)
+
+@here.schedule("touch", datetime.timedelta(seconds=1))
+def touch():
+    pathlib.Path("ran").touch()
+"""
+SLOW_WORKER = f"""
+import time
+
+def post_fork(server, worker):
+    time.sleep({2 * SETTLE_SECONDS})
+"""
+
+
+def test_a_worker_that_is_slow_to_apply_the_patches_runs_its_jobs(directory):
+    pytest.importorskip("gevent")
+    (directory / "application.py").write_text(APPLICATION)
+    (directory / "gunicorn.conf.py").write_text(SLOW_WORKER)
+    command = "gunicorn --preload -kgevent -bunix:{socket} application:web"
+    variables = {"HOME": str(directory), "XDG_RUNTIME_DIR": str(directory)}
+    with Server(directory, *command.split(), variables=variables, cwd=directory) as server:
+        until((directory / "ran").exists, "a run")
+        assert server.stop() == 0
+    assert "Traceback" not in server.log()

@@ -1,0 +1,35 @@
+"""Calls a function later, without disturbing a process that has just been forked."""
+
+from __future__ import annotations
+
+import _thread
+import time
+from collections.abc import Callable
+
+from coord._platform import forks, green_threads, gunicorn
+
+#: Seconds between two checks of whether gunicorn has set up its worker.
+_POLL_SECONDS = 0.05
+
+
+def call_later(seconds: float, function: Callable[[], object]) -> None:
+    """Call `function` on a new thread after at least `seconds`. Safe in a child's fork hook.
+
+    Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
+    single-threaded process.
+    """
+    if forks.is_about_to_exec():
+        return
+    call = green_threads.on_this_hub(function)
+    may_patch = green_threads.may_patch_later()
+    sleep = time.sleep  # the patches would replace it
+
+    def wait_and_call() -> None:
+        sleep(seconds)
+        # If the patches arrived during the call, it would start greenlets that die with this thread.
+        while may_patch and gunicorn.has_loaded() is False:
+            sleep(_POLL_SECONDS)
+        call()
+
+    # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
+    _thread.start_new_thread(wait_and_call, ())

@@ -21,13 +21,12 @@ def call_later(seconds: float, function: Callable[[], object]) -> None:
     if forks.is_about_to_exec():
         return
     call = green_threads.on_this_hub(function)
-    may_patch = green_threads.may_patch_later()
     sleep = time.sleep  # the patches would replace it
 
     def wait_and_call() -> None:
         sleep(seconds)
         # If the patches arrived during the call, it would start greenlets that die with this thread.
-        while may_patch and gunicorn.has_loaded() is False:
+        while green_threads.may_patch_later() and gunicorn.has_loaded() is False:
             sleep(_POLL_SECONDS)
         call()
 

@@ -139,7 +139,7 @@ class MemberConnection:
         self._spares_ping = False
         #: The last reported age of the attached member's state, in nanoseconds.
         self._member_age = 0
-        #: The member was lagging before the latest health check.
+        #: The last report before the latest health check showed lag.
         self._was_lagging = False
         #: The newest config revision in a ping response: from the attached member, and from any member.
         self._member_revision = self._pinged_revision = 0
@@ -410,7 +410,7 @@ class MemberConnection:
         the latest ping response. See `RenewedWithAge`.
         """
         self._member_age = age
-        # One report is not enough: a member that has just started lags until it hears from the leader.
+        # One report is not enough: a member that has just started lags until the leader contacts it.
         if self._was_lagging and self._member_is_lagging():
             self.selector.start_search(self._owner.now, self.member_name)
         if age < NEVER:

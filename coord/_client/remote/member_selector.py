@@ -73,8 +73,7 @@ class MemberSelector:
         self.attached_address: str | None = None
         #: The attached member is unhealthy. The client stays attached until it finds another member.
         self.member_unhealthy = False
-        #: The address that the unhealthy member advertises. A worker is attached to it at a local address instead.
-        self._unhealthy_address: str | None = None
+        self._unhealthy_name = ""
         #: The reason for the last failed attempt or disconnection, by address.
         self.why: dict[str, str] = {}
         #: Addresses being dialled: when to send Hello next, and when to give up.
@@ -120,7 +119,7 @@ class MemberSelector:
         if self._round:
             self.dialled[self._round.popleft()] = [now, now + WELCOME_TIMEOUT]
             self._next_at = now + STAGGER
-        elif self._dns is not None and not self.dialled:
+        elif not self.dialled:
             self._wait(now)
 
     def _follow(self, answer: DnsAnswer) -> None:
@@ -218,7 +217,7 @@ class MemberSelector:
     def start_search(self, now: float, member: str) -> None:
         """Start searching for another member, because the attached member, whose name is `member`, is unhealthy."""
         if not self.member_unhealthy:
-            self._unhealthy_address = self.address_of(member)
+            self._unhealthy_name = member
             self.member_unhealthy, self._round, self._next_at = True, None, now
 
     def stop_search(self, now: float) -> None:
@@ -255,8 +254,8 @@ class MemberSelector:
             return [self._preferred]
         addresses = [address for address in self.addresses() if address != self.attached_address]
         if self.member_unhealthy:
-            # The member would drop the current connection in favour of the new one.
-            addresses = [address for address in addresses if address != self._unhealthy_address]
+            # A worker knows its member by two addresses, and a second connection would replace the first.
+            addresses = [address for address in addresses if address != self.address_of(self._unhealthy_name)]
         self._rng.shuffle(addresses)
         leader = self._members.get(self._leader) if self._prefer_leader else None
 

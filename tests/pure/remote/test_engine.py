@@ -303,7 +303,10 @@ def test_a_search_skips_the_other_address_of_the_attached_member() -> None:
     for age in range(8):
         _renew_with_age(harness, session, age)
         assert list(harness.peers) == [A]
-    assert harness.remote.connection.selector.member_unhealthy
+    harness.remote.connection.learn("b", MEMBERS)
+    for _ in range(20):
+        _renew_with_age(harness, session, 8)
+    assert any(address == B for address, _ in harness.said), "the search ignores a new member"
 
 
 def test_it_stays_with_a_member_that_recovers() -> None:

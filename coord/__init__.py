@@ -25,6 +25,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord._platform import old_paths as _old_paths
+from coord._platform import source_tree as _source_tree  # noqa: F401
 from coord._platform.platforms import is_command
 from coord._version import __version__ as __version__
 

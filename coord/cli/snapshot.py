@@ -11,12 +11,10 @@ File layout, little endian::
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from hashlib import sha256
 from typing import Any
@@ -35,10 +33,11 @@ from coord._consensus.machine.state_snapshot import DamagedState, MachineState, 
 from coord._consensus.raft.membership import read_membership
 from coord._consensus.storage.offline import open_stopped
 from coord._consensus.wire.frame import fingerprint
-from coord._platform import file_locks, files
+from coord._platform import files
 from coord.cli import database_backup
 from coord.cli.flags import add_endpoints, add_output, add_timeout
 from coord.cli.output import print_json, printable, table
+from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
 from coord.cli.selection import local_defaults, selected
 from coord.cli.subparsers import Subparsers
 from coord.node import Node
@@ -48,8 +47,6 @@ _HEADER = struct.Struct("<8sH6x")
 _TRAILER = struct.Struct("<II8s")
 _DESCRIPTION_BYTES_MAX = 16 << 20
 _READ_BYTES = 1 << 20
-#: Suffix of the file next to a backup that records which groups were restored from it on this machine.
-HISTORY_SUFFIX = ".restores"
 #: How long the transfer of the state may take, beyond the timeout for the group's answer.
 _TRANSFER_SECONDS = 600.0
 
@@ -181,7 +178,7 @@ def write_file(path: str, saved: BackupMetadata, content: Iterable[bytes]) -> Ba
         except BaseException:
             files.remove(temporary)
             raise
-        _sync_directory(path)
+        files.sync_directory(os.path.dirname(os.path.abspath(path)))
     except OSError as error:
         raise CommandError(f"{path} cannot be written: {error.strerror or error}. The backup failed.") from error
     return saved
@@ -200,25 +197,14 @@ def _write_all(file: Any, saved: BackupMetadata, content: Iterable[bytes]) -> Ba
     return saved
 
 
-def _sync_directory(path: str) -> None:
-    files.sync_directory(os.path.dirname(os.path.abspath(path)))
-
-
-@contextmanager
-def open_file(path: str) -> Iterator[tuple[BackupMetadata, MachineState]]:
-    """Open and verify a backup, and yield its metadata and state.
-
-    The file stays locked until the block exits, so that two restores from it never overlap.
-    """
-    with ExitStack() as stack:
-        try:
-            file = stack.enter_context(open(path, "rb"))
-            file_locks.lock(file.fileno(), wait=True)
+def read_file(path: str) -> tuple[BackupMetadata, MachineState]:
+    """Verify a backup, and return its metadata and state. Raises CommandError."""
+    try:
+        with open(path, "rb") as file:
             saved = _read_description(path, file)
-            state = _read_content(path, file, saved)
-        except OSError as error:
-            raise CommandError(f"{path} cannot be read: {error.strerror or error}") from error
-        yield saved, state
+            return saved, _read_content(path, file, saved)
+    except OSError as error:
+        raise CommandError(f"{path} cannot be read: {error.strerror or error}") from error
 
 
 def _read_description(path: str, file: Any) -> BackupMetadata:
@@ -334,8 +320,7 @@ def _save_running(args: argparse.Namespace, client: ControlClient) -> BackupMeta
         raise CommandError(_HAS_REGISTERS)
     saved = write_file(args.file, *request_state(client, args.timeout, linearizable=not args.local))
     # Verify the file now, because it may not be read again until it is needed.
-    with open_file(args.file):
-        pass
+    read_file(args.file)
     return saved
 
 
@@ -394,8 +379,8 @@ def _save_stopped(file: str, path: str, without_registers: bool) -> BackupMetada
 
 
 def inspect(args: argparse.Namespace) -> int:
-    with open_file(args.file) as (saved, state):
-        row = {"file": args.file, **_row(saved), **_contents(state)}
+    saved, state = read_file(args.file)
+    row = {"file": args.file, **_row(saved), **_contents(state)}
     if args.output == "json":
         print_json(row)
         return OK
@@ -425,7 +410,7 @@ def _row(saved: BackupMetadata) -> dict[str, Any]:
 def _contents(state: MachineState) -> dict[str, Any]:
     locks = state.locks.copy()
     return {
-        # `open_file` has already recomputed and verified the sha256 and the state hash.
+        # `read_file` has already recomputed and verified the sha256 and the state hash.
         "verified": True,
         "revision": state.store.revision,
         "epoch": state.locks.epoch,
@@ -447,14 +432,15 @@ def restore(args: argparse.Namespace) -> int:
             raise CommandError(
                 "--name, --peers and --attempt do not apply to PostgreSQL. Remove them, or pass --data-dir DIR.", USAGE
             )
-        with open_file(args.file) as (saved, state):
-            return database_backup.restore(args, settings, saved, state)
+        saved, state = read_file(args.file)
+        return database_backup.restore(args, settings, saved, state)
     if None in (args.data_dir, args.name, args.peers):
         raise CommandError("Pass --data-dir, --name and --peers for a member, or --endpoints for PostgreSQL.", USAGE)
     if args.attempt is not None and not 1 <= args.attempt <= ATTEMPTS_MAX:
         raise CommandError(f"--attempt must be between 1 and {ATTEMPTS_MAX}, got {args.attempt}", USAGE)
     peers = peer_list.find(args.peers, field="--peers")
-    with open_file(args.file) as (saved, state):
+    saved, state = read_file(args.file)
+    with locked(args.file, required=args.attempt is None):
         group = saved.group if args.group is None else args.group
         # This node is never started: it only checks the settings, as the member itself will.
         Node(args.name, bind=peers.get(args.name), peers=peers, group=group, registry=None, insecure=True)
@@ -477,95 +463,3 @@ def restore(args: argparse.Namespace) -> int:
     if not restored.has_unique_ids:
         print(_SHARED_IDS)
     return OK
-
-
-class RestoreHistory:
-    """Records the restores of a backup on this machine. The history is stored in a file next to the backup.
-
-    A later group needs a different group number and higher tokens than earlier groups, even within the same minute.
-    """
-
-    def __init__(self, path: str, rows: list[dict[str, Any]], key: dict[str, Any]) -> None:
-        self._path = path
-        self._rows = rows
-        self._key = key
-
-    @staticmethod
-    def read(path: str, key: dict[str, Any], *, required: bool) -> RestoreHistory:
-        """Load the restore history from `path`.
-
-        `key` identifies a restored group, apart from its attempt number. With `required`, raises CommandError if the
-        history is unreadable or its directory is not writable.
-        """
-        try:
-            rows = _read_history(path)
-            if not os.access(os.path.dirname(os.path.abspath(path)), os.W_OK):
-                raise PermissionError("the backup file's directory is not writable")
-        except (OSError, ValueError, TypeError, KeyError) as error:
-            if required:
-                raise CommandError(
-                    f"{path} cannot be used: {error}. This file distinguishes groups that are restored from the same "
-                    "backup. Copy the backup to a writable directory, or pass --attempt (1 if this backup was never "
-                    "restored before).",
-                    USAGE,
-                ) from error
-            rows = []
-        return RestoreHistory(path, rows, key)
-
-    def attempt_for(self, name: str) -> int:
-        """Return the attempt number for restoring member `name`.
-
-        That is the latest attempt if it has the same members and `name` has not been restored for it yet. Otherwise it
-        is the next number.
-        """
-        newest = max(self._of_this_file(), key=lambda row: row["attempt"], default=None)
-        if newest is None:
-            return 1
-        joins = all(newest[key] == value for key, value in self._key.items()) and name not in newest["members"]
-        attempt: int = newest["attempt"]
-        return attempt if joins else attempt + 1
-
-    def least_epoch(self, attempt: int) -> int:
-        """Return the minimum token epoch for `attempt`.
-
-        It is higher than the epoch of every earlier attempt, even if the clock was set back.
-        """
-        return max((row["epoch"] + 1 for row in self._of_this_file() if row["attempt"] < attempt), default=0)
-
-    def add(self, attempt: int, name: str, epoch: int, *, required: bool) -> None:
-        wanted = {**self._key, "attempt": attempt}
-        row = next((row for row in self._rows if all(row[key] == value for key, value in wanted.items())), None)
-        if row is None:
-            row = {**wanted, "members": [], "epoch": epoch}
-            self._rows.append(row)
-        row["members"] = sorted({*row["members"], name})
-        row["epoch"] = max(row["epoch"], epoch)
-        temporary = f"{self._path}.{os.getpid()}.tmp"
-        try:
-            with open(temporary, "w", encoding="utf-8") as file:
-                json.dump(self._rows, file, indent=1)
-                file.flush()
-                files.sync(file.fileno())
-            files.replace(temporary, self._path)
-            _sync_directory(self._path)
-        except OSError as error:
-            if required:
-                raise CommandError(
-                    f"The data directory was created, but {self._path} could not be written: {error}. If you restore "
-                    f"another group from this backup, pass --attempt {attempt + 1}."
-                ) from error
-
-    def _of_this_file(self) -> list[dict[str, Any]]:
-        return [row for row in self._rows if row["snapshot"] == self._key["snapshot"]]
-
-
-def _read_history(path: str) -> list[dict[str, Any]]:
-    try:
-        with open(path, encoding="utf-8") as file:
-            rows: list[dict[str, Any]] = json.load(file)
-    except FileNotFoundError:
-        return []
-    kinds = {"snapshot": str, "group": str, "peers": dict, "attempt": int, "epoch": int, "members": list}
-    if not all(type(row[key]) is kind for row in rows for key, kind in kinds.items()):
-        raise ValueError("the file has an unexpected format")
-    return rows

@@ -204,9 +204,9 @@ def test_a_saved_snapshot(tmp_path: Path, rewrite: bool) -> None:
     said = saved_snapshot.write_file(str(path), said, machine.capture().chunks())
     name, data = from_text(agrees("backup_v1.txt", to_text("saved", path.read_bytes()), rewrite))
     path.with_name("golden").write_bytes(data)
-    with saved_snapshot.open_file(str(path.with_name("golden"))) as (read, state):
-        assert (name, read) == ("saved", said)
-        assert (state.index, state.digest()) == (22, machine.state_hash)
+    read, state = saved_snapshot.read_file(str(path.with_name("golden")))
+    assert (name, read) == ("saved", said)
+    assert (state.index, state.digest()) == (22, machine.state_hash)
 
 
 def test_control_frames(rewrite: bool) -> None:

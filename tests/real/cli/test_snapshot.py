@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -28,7 +29,8 @@ from coord._consensus.raft.membership import membership_of
 from coord._consensus.storage.offline import open_stopped
 from coord._member.epoch import initial_epoch
 from coord.cli import snapshot
-from coord.cli.snapshot import HISTORY_SUFFIX, RestoreHistory, open_file, write_file
+from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
+from coord.cli.snapshot import read_file, write_file
 from coord.node import Node
 from support.waiting import until
 
@@ -146,9 +148,9 @@ def saved_file(path: Path) -> BackupMetadata:
 def test_inspect_describes_the_backup(tmp_path: Path) -> None:
     path = tmp_path / "saved"
     saved = saved_file(path)
-    with open_file(str(path)) as (read, state):
-        assert read == saved
-        assert state.index == 7
+    read, state = read_file(str(path))
+    assert read == saved
+    assert state.index == 7
     assert parsed("snapshot", "inspect", str(path)) == {
         "file": str(path),
         "group": "g",
@@ -182,15 +184,12 @@ def test_every_corruption_is_detected(tmp_path: Path) -> None:
     whole = path.read_bytes()
     for place in range(len(whole)):
         path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x20]) + whole[place + 1 :])
-        with (
-            pytest.raises(CommandError, match=r"is damaged|is not a coord backup|has format version"),
-            open_file(str(path)),
-        ):
-            pytest.fail(f"byte {place} changed, and nobody noticed")
+        with pytest.raises(CommandError, match=r"is damaged|is not a coord backup|has format version"):
+            read_file(str(path))
     for length in range(len(whole)):
         path.write_bytes(whole[:length])
-        with pytest.raises(CommandError, match=r"is damaged|is not a coord backup"), open_file(str(path)):
-            pytest.fail(f"only {length} bytes, and nobody noticed")
+        with pytest.raises(CommandError, match=r"is damaged|is not a coord backup"):
+            read_file(str(path))
     assert "is damaged" in error_line(FAILED, "snapshot", "inspect", str(path))
 
 
@@ -284,10 +283,10 @@ def test_two_restores_of_one_file_are_serialized(tmp_path: Path) -> None:
     entered = threading.Event()
 
     def second() -> None:
-        with open_file(str(path)):
+        with locked(str(path), required=True):
             entered.set()
 
-    with open_file(str(path)):
+    with locked(str(path), required=True):
         thread = threading.Thread(target=second)
         thread.start()
         with open(path, "rb") as third, pytest.raises(BlockingIOError):
@@ -295,6 +294,53 @@ def test_two_restores_of_one_file_are_serialized(tmp_path: Path) -> None:
         assert not entered.is_set()
     thread.join()
     assert entered.is_set()
+
+
+@pytest.fixture
+def backup_on_nfs(tmp_path, monkeypatch):
+    """A backup on which an exclusive lock needs write access, as flock(2) describes for NFS."""
+    flock = fcntl.flock
+
+    def nfs_flock(descriptor, operation):
+        if operation & fcntl.LOCK_EX and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+        flock(descriptor, operation)
+
+    monkeypatch.setattr(fcntl, "flock", nfs_flock)
+    saved_file(tmp_path / "saved")
+    return str(tmp_path / "saved")
+
+
+def restore_command(backup, directory):
+    return ["snapshot", "restore", backup, "-d", str(directory), "--name", "a", "--peers", "a=ipc:///tmp/a"]
+
+
+def test_a_backup_on_nfs_is_restored_under_its_lock(backup_on_nfs, tmp_path, monkeypatch):
+    add = RestoreHistory.add
+
+    def add_under_lock(*arguments, **options):
+        with open(backup_on_nfs, "rb") as other, pytest.raises(BlockingIOError):
+            fcntl.flock(other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        add(*arguments, **options)
+
+    monkeypatch.setattr(RestoreHistory, "add", add_under_lock)
+    assert [parsed(*restore_command(backup_on_nfs, tmp_path / name))["attempt"] for name in "xy"] == [1, 2]
+
+
+def test_a_read_only_backup_on_nfs_needs_an_attempt_number(backup_on_nfs, tmp_path, monkeypatch):
+    os_open = os.open
+
+    def open_read_only(path, flags, *arguments, **options):
+        if path == backup_on_nfs and flags & os.O_ACCMODE != os.O_RDONLY:
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        return os_open(path, flags, *arguments, **options)
+
+    monkeypatch.setattr(os, "open", open_read_only)
+    assert parsed("snapshot", "inspect", backup_on_nfs)["verified"]
+    command = restore_command(backup_on_nfs, tmp_path / "new")
+    assert "pass --attempt" in error_line(USAGE, *command)
+    assert not (tmp_path / "new").exists()
+    assert parsed(*command, "--attempt", "1")["attempt"] == 1
 
 
 # With real members.

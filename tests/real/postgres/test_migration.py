@@ -21,7 +21,7 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_table import COMMITTED, Decision
 from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
-from coord.cli.snapshot import open_file, write_file
+from coord.cli.snapshot import read_file, write_file
 from support.checkout import ROOT
 from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
@@ -51,9 +51,9 @@ def old(tmp_path_factory):
 
 def changed(file, path, change):
     """Write a copy of a backup to `path`, after calling `change` with its state machine."""
-    with open_file(file) as (saved, state):
-        machine = Machine()
-        machine.install(state)
+    saved, state = read_file(file)
+    machine = Machine()
+    machine.install(state)
     change(machine)
     cut = machine.capture()
     write_file(str(path), replace(saved, index=cut.index, state_hash=cut.state_hash), cut.chunks())
@@ -187,8 +187,8 @@ def test_a_backup_with_several_parts(at, postgres, url, group, connect, tmp_path
 def test_the_first_backup_format_loads(at, tmp_path, connect):
     _, *lines = (ROOT / "tests/pure/golden/backup_v1.txt").read_text().split()
     (file := tmp_path / "golden").write_bytes(bytes.fromhex("".join(lines)))
-    with open_file(str(file)) as (_, state):
-        keys = [key for key, record in state.store.range("")[1] if not record.session and not record.expires_at]
+    _, state = read_file(str(file))
+    keys = [key for key, record in state.store.range("")[1] if not record.session and not record.expires_at]
     output("snapshot", "restore", str(file), *at)
     assert keys
     assert set(keys) <= set(connect().config.keys())

@@ -249,7 +249,7 @@ class PathClaim:
         fd, self._lock_fd = self._lock_fd, -1
         if fd >= 0:
             with contextlib.suppress(OSError):  # the descriptor is closed despite the error
-                os.close(fd)
+                files.close(fd)
 
     def _take_lock(self) -> None:
         restore_directory(self._lock_path)
@@ -264,9 +264,9 @@ class PathClaim:
                 if _identify(self._lock_path) == (held.st_dev, held.st_ino):
                     break
             except OSError:
-                os.close(fd)
+                files.close(fd)
                 raise
-            os.close(fd)
+            files.close(fd)
         self.abandon()  # the lock on a deleted file, if there was one
         self._lock_fd, self._lock_identity = fd, (held.st_dev, held.st_ino)
 

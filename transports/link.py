@@ -52,7 +52,8 @@ _MONITORED = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DIS
 #: take a third of a second, far less than an election timeout, after which detection no longer helps.
 PROBES = 6
 PROBE_PAUSE = 0.01
-#: The probe timeout in seconds. An unreachable machine does not respond at all.
+#: The probe timeout in seconds. An unreachable machine does not respond at all. Windows takes 2 s to report a refused
+#: TCP connection, but the election timeout makes it pointless to wait that long.
 PROBE_TIMEOUT = 1.0
 #: The initial and maximum backoff, in seconds, after a connection closes during its handshake. libzmq itself never
 #: redials after a non-ZMTP response, such as a web server's, and does not back off if a proxy accepts and closes.

@@ -68,7 +68,7 @@ def read_port(path: str) -> Port:
             raise PermissionError(errno.EACCES, f"Other users can access the key ({files.describe_access(fd)})")
         return Port(path, int(found[1]), bytes.fromhex(found[2].decode()))
     finally:
-        os.close(fd)
+        files.close(fd)
 
 
 def authenticate(connection: socket.socket, key: bytes, seconds: float, *, is_server: bool) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import socket
+import sys
 
 from coord._platform.descriptors import owned_socket
 from coord._platform.sigpipe import NO_SIGNAL
@@ -39,7 +40,7 @@ class _ConnectAttempt:
         try:
             self._socket = owned_socket(lambda: socket.socket(target.family, socket.SOCK_STREAM))
             self._socket.setblocking(False)
-            self._code = self._socket.connect_ex(target.sockaddr)
+            self._code = _connect(self._socket, target)
         except OSError:
             self.close()
 
@@ -125,7 +126,19 @@ def has_listener(target: Target) -> bool:
     assert target.family == AF_UNIX
     with owned_socket(lambda: socket.socket(AF_UNIX, socket.SOCK_STREAM)) as dialler:
         dialler.setblocking(False)
-        return dialler.connect_ex(target.sockaddr) in (0, errno.EAGAIN)
+        return _connect(dialler, target) in (0, errno.EAGAIN)
+
+
+def _connect(dialler: socket.socket, target: Target) -> int:
+    """Connect like `connect_ex`, but return EAGAIN for a Unix socket whose backlog is full, as Linux does."""
+    code = dialler.connect_ex(target.sockaddr)
+    if code == errno.ECONNREFUSED and target.family == AF_UNIX and sys.platform != "linux":
+        # macOS reports a full backlog like a dead listener. It compares the sockets' types before it checks the
+        # backlog, so only a live listener gives a datagram socket this error.
+        with owned_socket(lambda: socket.socket(AF_UNIX, socket.SOCK_DGRAM)) as datagrams:
+            if datagrams.connect_ex(target.sockaddr) == errno.EPROTOTYPE:
+                return errno.EAGAIN
+    return code
 
 
 def _verdict_for(code: int | None) -> str:

@@ -11,8 +11,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from coord._platform import forks
-from coord._platform.files import open_file
+from coord._platform import files, forks
 from coord._platform.sockets import socket_pair
 
 #: The owners with open file descriptors. A lock may be left open on purpose, so they are referenced strongly.
@@ -29,7 +28,7 @@ class Descriptors:
         """Open a file with `open_file`, and have forked children close it."""
         forks.register(self)
         with forks.postponed():
-            descriptor = open_file(path, flags)
+            descriptor = files.open_file(path, flags)
             self._open.add(descriptor)
             _owners.add(self)
         return descriptor
@@ -44,7 +43,7 @@ class Descriptors:
                 self._open.discard(descriptor)
                 if not self._open:
                     _owners.discard(self)
-                os.close(descriptor)
+                files.close(descriptor)
 
     def _release_in_child(self) -> None:
         _owners.discard(self)

@@ -1,7 +1,8 @@
 """Advisory file locks, which the operating system releases when the file is closed or its process dies.
 
 A lock belongs to one opening of a file, so two openings conflict even within a process. It never blocks reads or
-writes. Unlock a file before locking it again: Windows cannot convert a lock.
+writes. Unlock a file before locking it again: Windows cannot convert a lock. Close a locked file with `files.close`
+or `Descriptors`. On NFS, an exclusive lock needs a file that is open for writing.
 """
 
 from __future__ import annotations

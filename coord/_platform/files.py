@@ -21,6 +21,7 @@ NO_BLOCK: int = getattr(os, "O_NONBLOCK", 0)
 NO_ATIME: int = getattr(os, "O_NOATIME", 0)
 
 open_file = _system.open_file
+close = _system.close
 read_at = _system.read_at
 write_at = _system.write_at
 write_all = _system.write_all

@@ -24,6 +24,11 @@ def open_file(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_CLOEXEC, 0o600)
 
 
+def close(descriptor: int) -> None:
+    """Close a file that may be locked. The lock ends immediately, unless a forked process shares it."""
+    os.close(descriptor)
+
+
 def read_at(descriptor: int, size: int, offset: int) -> bytes:
     """Read up to `size` bytes at `offset`. The file position is undefined afterwards."""
     return os.pread(descriptor, size, offset)
@@ -37,7 +42,10 @@ def write_at(descriptor: int, data: bytes, offset: int) -> int:
 def write_all(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> None:
     """Write all of `buffers`, continuing after short writes caused by a signal or a nearly full disk."""
     while buffers:
-        written = os.pwritev(descriptor, buffers, offset)
+        if hasattr(os, "pwritev"):
+            written = os.pwritev(descriptor, buffers, offset)
+        else:  # a Python that was built for macOS before version 11
+            written = write_at(descriptor, b"".join(buffers), offset)
         if written == sum(map(len, buffers)):
             return
         if written == 0:
@@ -61,7 +69,10 @@ def write_through(descriptor: int, data: bytes, offset: int) -> bool:
 
 
 def allocate(descriptor: int, size: int) -> bool:
-    """Reserve disk space for `size` zero bytes. Return False if the operating system or file system cannot do that."""
+    """Reserve disk space for `size` zero bytes. Return False if the operating system or file system cannot do that.
+
+    A copy-on-write file system, such as ZFS, may report success and still have no room for a later write.
+    """
     if hasattr(os, "posix_fallocate"):
         try:
             os.posix_fallocate(descriptor, 0, size)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 assert sys.platform == "win32" or not TYPE_CHECKING
 
+from coord._platform.interrupts import ignoring  # noqa: E402
 from coord._platform.windows_acl import READ, WRITE, current_user, others_with, owner_only  # noqa: E402
 from coord._platform.windows_api import close_handle, declare  # noqa: E402
 
@@ -102,6 +103,15 @@ def open_file(path: str, flags: int) -> int:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def close(descriptor: int) -> None:
+    # Windows releases the locks of a closed file only eventually. The unlock fails if the file is not locked.
+    try:
+        with ignoring(OSError):
+            unlock(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def read_at(descriptor: int, size: int, offset: int) -> bytes:

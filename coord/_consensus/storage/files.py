@@ -82,7 +82,10 @@ class Files(Protocol):
         ...
 
     def sync_path(self, path: str) -> None:
-        """Like `sync`, for a file that another process wrote. Raises any writeback error that no sync has reported."""
+        """Like `sync`, for a file that another process wrote. Raises any writeback error that no sync has reported.
+
+        Only the recovery of unsynced locks calls this, and only on Linux. Windows cannot flush a read-only file.
+        """
         ...
 
     def close(self, handle: int) -> None: ...

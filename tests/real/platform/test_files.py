@@ -16,7 +16,11 @@ import coord
 from coord._consensus.security.keys import generate
 from coord._consensus.storage import position
 from coord._platform import file_locks, files
+from coord._platform.descriptors import Descriptors
 from coord._platform.paths import expand_path, without_trailing_slash
+from coord.transports import port_file
+from coord.transports.address import parse_peer
+from coord.transports.ipc import PathClaim
 from support.waiting import MAX_WAIT
 
 windows = pytest.mark.skipif(sys.platform != "win32", reason="platform: a rule of Windows")
@@ -59,6 +63,26 @@ def test_a_lock_blocks_no_io_and_ends_when_its_file_is_closed(path, opened):
     assert file_locks.try_lock(other)
 
 
+@windows
+def test_no_lock_waits_for_the_system_to_clean_up_a_closed_file(tmp_path, path, opened, monkeypatch):
+    other = opened()
+    files.write_at(other, port_file.Port(path, 1, port_file.new_key()).encode(), 0)
+    address = parse_peer(f"ipc://{tmp_path}/socket", "bind")
+    (tmp_path / "socket.lock").write_text("A claim removes only an empty lock file.")
+    close = os.close
+    with ExitStack() as later, monkeypatch.context() as patch:
+        patch.setattr(os, "close", lambda descriptor: later.callback(close, descriptor))
+        owner = Descriptors()
+        descriptor = owner.open(path, os.O_RDWR)
+        file_locks.lock(descriptor)
+        owner.close(descriptor)
+        with pytest.raises(ConnectionRefusedError):
+            port_file.read_port(path)
+        assert file_locks.try_lock(other)
+        for _ in range(2):
+            PathClaim(address, "bind", private=True, key=port_file.new_key()).release()
+
+
 def test_a_waiter_gets_the_lock_after_an_unlock(opened):
     holder = opened()
     file_locks.lock(holder)
@@ -80,6 +104,16 @@ def test_io_is_binary_and_at_the_given_offset(opened):
     assert files.read_at(descriptor, 1, 4) == b"\r"
     assert files.read_at(descriptor, 1, 1 << 32) == b""
     assert not os.get_inheritable(descriptor)
+
+
+def test_a_member_stores_its_data_without_pwritev(tmp_path, monkeypatch):
+    if hasattr(os, "pwritev"):
+        monkeypatch.delattr(os, "pwritev")
+        monkeypatch.setattr("coord._platform.posix_files._DSYNC", 0)
+    with coord.Node(data_dir=tmp_path, registry=None) as node:
+        node.config.put("key", 1, timeout=MAX_WAIT)
+    with coord.Node(data_dir=tmp_path, registry=None) as node:
+        assert node.config.get("key", linearizable=True, timeout=MAX_WAIT) == 1
 
 
 def test_flags_and_errors_are_those_of_os_open(path, opened):

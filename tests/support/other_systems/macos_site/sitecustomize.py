@@ -13,7 +13,8 @@ import types
 
 _LINUX_ONLY = {
     os: "pidfd_open fdatasync posix_fallocate posix_fadvise pipe2 eventfd memfd_create waitid sched_getaffinity "
-    "sched_setaffinity copy_file_range getxattr listxattr O_DIRECT O_PATH O_TMPFILE P_PIDFD RWF_DSYNC RWF_NOWAIT",
+    "sched_setaffinity copy_file_range getxattr listxattr O_DIRECT O_PATH O_TMPFILE P_PIDFD RWF_DSYNC RWF_NOWAIT "
+    "preadv pwritev",  # only builds for macOS 11 and later have these two
     select: "epoll POLLRDHUP",
     _socket: "MSG_NOSIGNAL MSG_MORE SO_PEERCRED SO_DOMAIN SO_PROTOCOL SOCK_CLOEXEC SOCK_NONBLOCK TCP_CORK TCP_INFO "
     "TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",

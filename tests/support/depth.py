@@ -36,8 +36,9 @@ QUICK = [
 ]
 if IS_WINDOWS:  # only these tests have been ported
     QUICK = [TESTS / "real/conformance", TESTS / "real/platform"]
-#: The entry points on which the README's command runs the conformance suite: the forms of `coord.open`.
-QUICK_ENTRY_POINTS = ("open", "worker", "helper", "fork", "aio-open")
+#: The entry points on which the README's command runs the conformance suite: the README's own, and the forms of
+#: `coord.open` that it does not cover.
+QUICK_ENTRY_POINTS = ("from_env", "open", "helper", "fork", "aio-open")
 #: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on the newest Python,
 #: except for the quick tests and those with the marker `oldest`.
 NEWEST = [

@@ -39,6 +39,7 @@ from support.waiting import MAX_WAIT, until
 #: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point
 #: in each row that its markers allow. A test with the fixture `fork` runs on the next one, which forks.
 _KINDS = (
+    ("from_env",),
     ("single", "node"),
     ("worker", "fork", "open", "connect", "cache", "helper", "process"),
     ("etcd",),
@@ -287,6 +288,8 @@ def create(entry, deployment, adapt, started):
                 started.enter_context(coord.Node(**member, registry=None))
             cache = deployments.CACHED if entry.backend == "cache" else ()
             made = coord.Client(address, options=options, cache=cache, **settings)
+        elif entry.name == "from_env":
+            made = deployments.from_env(member["data_dir"], options, **settings)
         else:
             if entry.backend == "worker" and not same_group:
                 own = None if registry is None else CollectorRegistry()

@@ -20,7 +20,9 @@ from coord._backends.etcd import kv
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.security.keys import generate
+from coord._consensus.storage.disk import BUSY_WRITES
 from coord._features.calls.caller import caller_of
+from coord._features.coordinator import backend_of
 from coord.cli.session import sessions
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY, campaign_now
@@ -47,6 +49,18 @@ def create(backend: str, member: dict, **settings) -> coord.Coordinator:
         return coord.Node(**member, mode="process" if backend == "process" else "thread", **settings)
     mode = "process" if backend == "helper" else "auto"
     return coord.open(**member, mode=mode, on_fork="attach" if backend == "fork" else "raise", lazy=True, **settings)
+
+
+def from_env(data_dir, options=OPTIONS, registry=None):
+    """Return the README's handle, with the member name that the tests expect. It is not started."""
+    return coord.from_env(data_dir=data_dir, name="c", options=options, registry=registry)
+
+
+def make_busy(worker):
+    """Send so many lock commands that the only member of a machine stops syncing them, until it is idle again."""
+    for _ in range(BUSY_WRITES // 2 + 1):
+        with worker.lock("busy"):
+            pass
 
 
 def loop_of(coordinator):
@@ -108,6 +122,30 @@ class SingleMember(Deployment):
 
     def expire(self, session):
         _expire(self.node, session)
+
+
+class OneMachine(Deployment):
+    """The README's deployment, in a new directory for each test. The member has no `bind`, so it can skip syncs."""
+
+    members = ("c",)
+
+    def begin_test(self):
+        self.data_dir = Path(tempfile.mkdtemp(dir=self.directory))
+        # Another worker runs the member, so that a test can stop its own coordinator.
+        self._first = self.connect("first")
+        make_busy(self._first)
+        return from_env(self.data_dir).start(MAX_WAIT)
+
+    def end_test(self, here, reusable):
+        here.stop()
+        self._first.stop()
+
+    def connect(self, name, options=OPTIONS):
+        # Unlike `from_env`, `open` can name the process.
+        return coord.open("c", data_dir=self.data_dir, process=name, options=options, registry=None, timeout=MAX_WAIT)
+
+    def expire(self, session):
+        _expire(backend_of(self._first)._host.member.coordinator, session)
 
 
 class ThreeMembers(Deployment):
@@ -254,6 +292,8 @@ class PostgresServer(Server):
 
 
 def deployment_for(entry: EntryPoint) -> Deployment:
+    if entry.name == "from_env":
+        return OneMachine(entry)
     kinds = {"single": SingleMember, "etcd": EtcdServer, "postgres": PostgresServer, "pgbouncer": PostgresServer}
     return kinds.get(entry.backend, ThreeMembers)(entry)
 

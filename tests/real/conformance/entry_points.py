@@ -15,7 +15,7 @@ class EntryPoint:
     """One way to use coord."""
 
     name: str
-    #: How the synchronous coordinator is created: the name without "aio-" and "-fork".
+    #: How the synchronous coordinator is created: the name without "aio-" and "-fork". `from_env` is a "worker".
     backend: str
 
     @property
@@ -93,7 +93,7 @@ def _code(cell: str) -> tuple[str, ...]:
 
 
 ENTRY_POINTS = [
-    EntryPoint(name, name.removeprefix("aio-").removesuffix("-fork"))
+    EntryPoint(name, "worker" if name == "from_env" else name.removeprefix("aio-").removesuffix("-fork"))
     for row in table("Entry points")
     for name in _code(row[0])
 ]

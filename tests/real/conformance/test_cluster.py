@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 
 import coord
 from conformance.deployment import OPTIONS
+from support.node_group import QUICK
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Cluster,)
@@ -31,10 +31,13 @@ def test_status(entry, deployment, here):
 
 
 @pytest.mark.needs("cluster")
-def test_members_and_leader(deployment, here):
+def test_members_and_leader(entry, deployment, here):
     members = here.cluster.members()
     assert [(member.name, member.voter) for member in members] == [(name, True) for name in deployment.members]
-    assert all(member.address.startswith(("tcp://127.0.0.1:", "ipc://")) for member in members)
+    if entry.name == "from_env":
+        assert not members[0].address
+    else:
+        assert all(member.address.startswith(("tcp://127.0.0.1:", "ipc://")) for member in members)
     assert here.cluster.leader() == here.status().leader in deployment.members
 
 
@@ -66,6 +69,7 @@ def test_changes_that_make_no_sense_are_refused(here):
 
 
 @pytest.mark.needs("cluster")
+@pytest.mark.not_on("from_env")
 def test_a_member_is_added_given_the_leadership_and_removed(create):
     with create() as here:
         (first,) = here.cluster.members()
@@ -86,7 +90,7 @@ def test_a_member_is_added_given_the_leadership_and_removed(create):
 
 @pytest.mark.needs("cluster")
 def test_the_session_of_another_coordinator_is_ended(here, connect):
-    hanging = connect("hanging", replace(OPTIONS, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=0.4))
+    hanging = connect("hanging", QUICK)
 
     def session_of_a_key():
         with suppress(coord.OutcomeUnknown):  # a pause of the machine can end so short a session

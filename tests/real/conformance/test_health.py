@@ -31,7 +31,7 @@ def test_the_report_is_json(here):
     assert report["age"] >= 0 and report["applied_index"] > 0
 
 
-@pytest.mark.not_on("single")
+@pytest.mark.not_on("single", "from_env")
 def test_leads_names_the_leader(entry, here):
     external = "the leader is an etcd server" if entry.is_etcd else "a group in PostgreSQL has no leader"
     until(lambda: here.health().leads() in ([external] if entry.is_external else ["a leads", "b leads"]))

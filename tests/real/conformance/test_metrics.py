@@ -100,7 +100,7 @@ def test_locks(create, metrics, fork):
     def spans_the_ttl(seconds):
         return 0.1 < seconds < 2 * (time.monotonic() - began)  # a sum may cover two requests
 
-    assert take(here, "expiring", ttl=0.2).lost.wait(MAX_WAIT)
+    assert take(here, "expiring", ttl=2).lost.wait(MAX_WAIT)
     metrics.expect(
         lock_series(ODD_NAME, oldest_hold_seconds=spans_the_ttl)
         | lock_series("expiring", holders=0, wait_seconds_count=1, hold_seconds_count=1, losses_total=1)

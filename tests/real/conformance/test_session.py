@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from dataclasses import replace
 from queue import SimpleQueue
 
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS
+from support.node_group import QUICK
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Session,)
-
-#: For tests that let a session expire.
-SHORT = replace(OPTIONS, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=0.4)
 
 
 def await_state(states, wanted):
@@ -76,7 +72,7 @@ def test_on_change_takes_a_function(here):
 
 
 def test_a_missed_beat_costs_the_session(create):
-    with create(SHORT) as here:
+    with create(QUICK) as here:
         for within in (0, -1, float("nan"), "1"):
             with pytest.raises(ValueError, match="within"):
                 here.session.beat(within)
@@ -94,7 +90,7 @@ def test_a_missed_beat_costs_the_session(create):
         assert here.config.get("k", linearizable=True) is None
 
 
-@pytest.mark.not_on("connect", "cache", "etcd", "postgres", "pgbouncer")
+@pytest.mark.not_on("from_env", "connect", "cache", "etcd", "postgres", "pgbouncer")
 def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, create, fork):
     hangs, over = threading.Event(), threading.Event()
 
@@ -106,7 +102,7 @@ def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, crea
         return over.wait(MAX_WAIT)
 
     checks = [lambda: True]
-    with create(SHORT, healthcheck=lambda: checks[-1]()) as here:
+    with create(QUICK, healthcheck=lambda: checks[-1]()) as here:
         fork()
         for check in (lambda: False, raises, hanging) if entry.name == "single" else (hanging,):
             checks.append(lambda: True)

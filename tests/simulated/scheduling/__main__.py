@@ -1,7 +1,7 @@
 """Schedules in virtual time.
 
-`preference` checks on random groups that faulty workers cost no run. The others run at full length: the README's
-example, an interval of 1 s, or a daily and a monthly job.
+`preference` checks on random groups that faulty workers cost no run, and `takeovers` that kills of the member do not.
+The others run at full length: the README's example, an interval of 1 s, or a daily and a monthly job.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ import time
 from functools import partial
 from itertools import count
 
+from scheduling.clients import DEPLOYMENTS
 from scheduling.deployment import DAY
 from scheduling.long_run import calendar_jobs, every, long_run, readme_job
 from scheduling.preference import Scenario
+from scheduling.takeovers import Takeovers
 
 #: The jobs, the days, and the limit for the number of keys.
 RUNS = {
@@ -26,18 +28,23 @@ RUNS = {
 }
 
 parser = argparse.ArgumentParser(prog="python tests scheduling", description=__doc__)
-parser.add_argument("run", choices=["preference", *RUNS], nargs="?", default="preference")
-parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="the first seed of preference")
-parser.add_argument("--seconds", type=float, default=120, help="how long preference tries further seeds; default: 120")
+parser.add_argument("run", choices=["preference", "takeovers", *RUNS], nargs="?", default="preference")
+parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="the first seed")
+parser.add_argument("--seconds", type=float, default=120, help="how long to try further seeds; default: 120")
 parser.add_argument("--days", type=float, help="default: 400 for calendar, otherwise 3")
 parser.add_argument("--members", type=int, default=3, choices=(1, 3, 5), help="1 is about four times as fast as 3")
+parser.add_argument("--workers", choices=DEPLOYMENTS, default="clients", help="for the long runs; default: clients")
 options = parser.parse_args()
 gc.set_threshold(50_000)  # see conftest.py
-if options.run == "preference":
+if options.run not in RUNS:
     logging.disable(logging.ERROR)
     end = time.monotonic() + options.seconds
     for seed in count(options.seed):
-        Scenario(seed).run()
+        if options.run == "takeovers":
+            Takeovers(seed).run()
+        else:
+            for deploy in DEPLOYMENTS.values():
+                Scenario(seed, deploy).run()
         if time.monotonic() >= end:
             break
     print(f"seeds {options.seed} to {seed}")
@@ -45,5 +52,6 @@ else:
     logging.disable(logging.WARNING)
     jobs, days, keys_max = RUNS[options.run]
     seconds = (options.days or days) * DAY
-    long_run(jobs(), seconds, keys_max=keys_max, members=options.members, report=partial(print, flush=True))
+    deploy = DEPLOYMENTS[options.workers]
+    long_run(deploy, jobs(), seconds, keys_max=keys_max, members=options.members, report=partial(print, flush=True))
 print("no violation")

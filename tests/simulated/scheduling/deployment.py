@@ -30,6 +30,10 @@ def utc(text):
     return datetime.fromisoformat(f"{text}+00:00").timestamp()
 
 
+#: A whole number of every interval in the tests.
+NOON = utc("2026-06-01 12:00")
+
+
 @dataclass
 class Run:
     """A call of a scheduled function. `began` and `ended` are true times, whatever the worker's clock shows."""
@@ -64,10 +68,39 @@ class Deployment:
 
     # -- workers
 
+    def __getitem__(self, worker):
+        """Return the worker's coordinator."""
+        return self.group[worker]
+
+    def running(self):
+        """Return the coordinator of each running worker, by the worker's name."""
+        return {node.name: node for node in self.group.running}
+
+    def kill(self, worker):
+        self.group.kill(worker)
+
+    def start(self, worker):
+        """Start a killed worker again, without schedules, and return its coordinator."""
+        with with_follower_commit():
+            return self.group.restart(worker)
+
+    def pause(self, worker):
+        self.group.pause(worker)
+
+    def resume(self, worker):
+        self.group.resume(worker)
+
+    def isolate(self, worker):
+        """Partition the worker's host from all others, until `group.heal`."""
+        self.group.partition([worker])
+
+    def lose_session(self, worker):
+        self.group.lose_lock_now(worker)
+
     def declare(self, when, *, on=None, name="job", work=None, **options):
         """Declare a schedule on the workers `on`, or on all. Its function calls `work(run)`. Return the last job."""
         for worker in on or self.names:
-            job = self.group[worker].schedule(name, when, **options)(self._function(name, worker, work))
+            job = self[worker].schedule(name, when, **options)(self._function(name, worker, work))
         return job
 
     def _function(self, name, worker, work):
@@ -83,16 +116,16 @@ class Deployment:
     def restart(self, *workers):
         """Kill these workers, or all, and start their members again without schedules."""
         for worker in workers or self.names:
-            self.group.kill(worker)
-            with with_follower_commit():
-                self.group.restart(worker)
+            self.kill(worker)
+            self.start(worker)
 
     def order(self, name="job"):
         """Return the workers that declare a schedule, the preferred one first. They must agree on that order."""
         self.group.run(0.5)
-        callers = [caller for caller in map(caller_of, self.group.running) if name in DECLARED.get(caller)]
-        ranks = {TIMER.get(one)._entries[name].place().rank: one.name for one in callers}
-        return [ranks[rank] for rank in range(len(callers))]
+        callers = {worker: caller_of(coordinator) for worker, coordinator in self.running().items()}
+        workers = [worker for worker, caller in callers.items() if name in DECLARED.get(caller)]
+        ranks = {TIMER.get(callers[worker])._entries[name].place().rank: worker for worker in workers}
+        return [ranks[rank] for rank in range(len(workers))]
 
     def dues(self, name="job"):
         """Return the due time of each call so far."""
@@ -147,12 +180,11 @@ class Deployment:
     def outage(self, until, *, members_stay):
         """Kill all workers. Their members start again immediately, or at the time `until`."""
         for name in self.names:
-            self.group.kill(name)
+            self.kill(name)
         if not members_stay:
             self.skip_to(until)
         for name in self.names:
-            with with_follower_commit():
-                self.group.restart(name)
+            self.start(name)
         self.skip_to(until)
 
     def _jump(self, seconds):

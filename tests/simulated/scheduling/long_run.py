@@ -77,9 +77,9 @@ def calendar_jobs():
     ]
 
 
-def long_run(jobs, seconds, *, keys_max, members=3, check_memory=True, report=lambda line: None):
+def long_run(deploy, jobs, seconds, *, keys_max, members=3, check_memory=True, report=lambda line: None):
     """Run `jobs` for `seconds`, not counting outages. Each outage begins just before a due time of the last job."""
-    with Deployment(START + _PHASE, members=members) as site:
+    with deploy(START + _PHASE, members=members) as site:
         run = _LongRun(site, jobs, keys_max)
         run.declare(site.names)
         for outage in _OUTAGES:
@@ -91,7 +91,7 @@ def long_run(jobs, seconds, *, keys_max, members=3, check_memory=True, report=la
             run.disturb(part)
             run.operate(start + remaining * part / _PARTS)
             if check_memory and part > _PARTS - 2 * _SAMPLES:
-                memory.append(memory_of(site.group["a"]))
+                memory.append(memory_of(site["a"]))
             report(f"day {run.operated / DAY:.2f}: {run.runs} runs, at most {run.keys} keys")
         if check_memory:
             earlier, later = sum(memory[:_SAMPLES]) // _SAMPLES, sum(memory[_SAMPLES:]) // _SAMPLES
@@ -138,11 +138,11 @@ class _LongRun:
             site.group.leader().cluster.transfer_leadership()
         else:
             worker = site.names[number % 3]
-            site.group.kill(worker)
+            site.kill(worker)
             # The others notice the death now. Otherwise they would wait for the election timeout, and miss a due time.
             site.group.run(0.1)
             # All workers share one thread here, so a check that waits for its member would hold up the others.
-            site.group.restart(worker).wait_ready()
+            site.start(worker).wait_ready()
             self.declare([worker])
 
     def _check(self, expected):

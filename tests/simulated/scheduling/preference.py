@@ -17,7 +17,7 @@ from coord._features.jobs import turn
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.timer import TIMER
-from scheduling.deployment import HOUR, MINUTE, Deployment, utc
+from scheduling.deployment import HOUR, MINUTE, utc
 
 START = utc("2026-01-20 14:00")
 #: The key of a retry delay may expire this many seconds late.
@@ -25,7 +25,8 @@ _EXPIRY_SECONDS = 1.0
 
 
 class Scenario:
-    def __init__(self, seed):
+    def __init__(self, seed, deploy):
+        self._deploy = deploy
         rng = self._rng = random.Random(seed)
         self.seed = seed
         self.workers = rng.choice([3, 5, 5, 7, 9])
@@ -43,7 +44,7 @@ class Scenario:
         return f"{settings}. Repeat with: python tests scheduling preference --seed {self.seed} --seconds 0"
 
     def run(self):
-        with Deployment(START - 0.95, members=self.workers, seed=self.seed) as site:
+        with self._deploy(START - 0.95, members=self.workers, seed=self.seed) as site:
             site.declare(self.period, grace=self.grace, jitter=self.jitter, retry=self.retry, work=self._work)
             self._inject(site)
             dues = [START + number * self.period for number in range(self.workers + 2)]
@@ -71,7 +72,7 @@ class Scenario:
         faulty = rng.choice([self.workers - 1, rng.randrange(1, self.workers)])
         for rank, worker in enumerate(order):
             fault = self.faults[worker] = rng.choice(kinds if rank < faulty else ["none", "none", "recycling"])
-            caller = caller_of(site.group[worker])
+            caller = caller_of(site[worker])
             if fault == "frozen":
                 # Only the timer stops, so the group keeps its quorum, and the worker stays in the roster.
                 TIMER.get(caller)._tick = lambda: None

@@ -6,8 +6,7 @@ import pytest
 
 from coord._features.jobs import crowding
 from coord._features.jobs.timer import Timer
-from scheduling.deployment import HOUR, Deployment
-from scheduling.test_rules import NOON
+from scheduling.deployment import HOUR, NOON
 
 JOBS = 9
 LIMIT = 6
@@ -28,8 +27,8 @@ def declare_crowd(site, monkeypatch, seconds, **options):
 
 
 @pytest.mark.parametrize("members", [1, pytest.param(3, marks=pytest.mark.slow)])
-def test_jobs_that_are_due_together_take_turns(monkeypatch, members):
-    with Deployment(NOON - 5, members=members) as site:
+def test_jobs_that_are_due_together_take_turns(deploy, monkeypatch, members):
+    with deploy(NOON - 5, members=members) as site:
         declare_crowd(site, monkeypatch, 2)
         site.run_until(NOON + 10)
         assert len({run.name for run in site.runs}) == len(site.runs) == JOBS
@@ -37,8 +36,8 @@ def test_jobs_that_are_due_together_take_turns(monkeypatch, members):
 
 
 @pytest.mark.parametrize(("grace", "latest"), [(None, 62), (10, 5)])
-def test_long_runs_cost_no_other_run(monkeypatch, grace, latest):
-    with Deployment(NOON - 5, members=1) as site:
+def test_long_runs_cost_no_other_run(deploy, monkeypatch, grace, latest):
+    with deploy(NOON - 5, members=1) as site:
         declare_crowd(site, monkeypatch, HOUR, grace=grace)
         site.declare(2, name="tick")
         site.run_until(NOON + latest)
@@ -46,8 +45,8 @@ def test_long_runs_cost_no_other_run(monkeypatch, grace, latest):
         assert set(site.dues("tick")) >= {NOON + second for second in range(0, latest, 2)}
 
 
-def test_a_postponed_run_leaves_time_for_its_retry(monkeypatch):
-    with Deployment(NOON - 5, members=1) as site:
+def test_a_postponed_run_leaves_time_for_its_retry(deploy, monkeypatch):
+    with deploy(NOON - 5, members=1) as site:
         declare_crowd(site, monkeypatch, HOUR, grace=66)  # the default retry delay is 60 s
         site.run_until(NOON + 3)
         assert len(site.runs) == JOBS

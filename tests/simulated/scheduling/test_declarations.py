@@ -12,22 +12,10 @@ from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.timer import TIMER
 from coord.testing import Group
-from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
+from scheduling.deployment import DAY, HOUR, MINUTE, NOON
 from scheduling.long_run import memory_of
 from scheduling.test_operations import logged, store
-from scheduling.test_rules import NOON, fail, seconds
-
-
-@pytest.fixture
-def site():
-    with Deployment(NOON + 1) as site:
-        yield site
-
-
-@pytest.fixture
-def single():
-    with Deployment(NOON + 1, members=1) as site:
-        yield site
+from scheduling.test_rules import fail, seconds
 
 
 def whens(site):
@@ -41,7 +29,7 @@ def whens(site):
 def test_jitter_delays_each_run_by_the_same_time_in_every_worker(site, grace):
     site.declare(10, jitter=8, grace=grace)
     site.run_until(NOON + 45)
-    site.group[site.order()[0]].unschedule("job")
+    site[site.order()[0]].unschedule("job")
     site.run_until(NOON + 89)
     assert seconds(site) == list(range(10, 81, 10)) and len({run.worker for run in site.runs}) == 2
     assert all(0 <= run.began - Jitter("job", 8).start(run.due, None) < 0.15 for run in site.runs)
@@ -135,7 +123,7 @@ def test_replacing_only_the_function_keeps_the_timetable_and_the_pending_retry(s
 def test_workers_that_unschedule_together_leave_no_timetable(site):
     site.declare(4)
     site.run_until(NOON + 5)
-    assert [site.group[worker].unschedule("job") for worker in "abca"] == [True, True, True, False]
+    assert [site[worker].unschedule("job") for worker in "abca"] == [True, True, True, False]
     site.run_until(NOON + 20)
     assert seconds(site) == [4] and not site.keys("coord/schedule/") and not site.keys("coord/serving/")
 
@@ -143,16 +131,16 @@ def test_workers_that_unschedule_together_leave_no_timetable(site):
 def test_a_stop_directly_after_unschedule_leaves_no_timetable(site):
     site.declare(HOUR, on="a")
     site.group.run(1)
-    site.group["a"].unschedule("job")
-    site.group["a"].stop()
+    site["a"].unschedule("job")
+    site["a"].stop()
     assert not site.keys("coord/schedule/")
 
 
 def test_unschedule_without_a_quorum_takes_effect_and_the_timetable_is_deleted_later(site):
     site.declare(4, on="a")
     site.group.run(1)
-    site.group.partition(["a"], ["b", "c"])
-    site.group["a"].unschedule("job")
+    site.isolate("a")
+    site["a"].unschedule("job")
     site.group.run(30)
     site.group.heal()
     site.group.run(20)
@@ -162,7 +150,7 @@ def test_unschedule_without_a_quorum_takes_effect_and_the_timetable_is_deleted_l
 @pytest.mark.parametrize("replacement", [None, 2])
 def test_a_run_in_progress_finishes_and_is_recorded(single, replacement):
     def work(run):
-        single.group["a"].unschedule("job")
+        single["a"].unschedule("job")
         if replacement:
             single.declare(replacement)
         single.group.run(4)
@@ -172,21 +160,19 @@ def test_a_run_in_progress_finishes_and_is_recorded(single, replacement):
     assert seconds(single) == ([5, 10, 12] if replacement else [5]) and whens(single) == [replacement] * bool(
         replacement
     )
-    assert single.group["a"].config["coord/once/job/2026-06-01T12%3A00%3A05%2B00%3A00"]["state"] == "done"
+    assert single["a"].config["coord/once/job/2026-06-01T12%3A00%3A05%2B00%3A00"]["state"] == "done"
 
 
 def test_unschedule_while_the_lock_is_being_taken_prevents_the_run(single, monkeypatch):
     acquire = coord.Lock.acquire
     single.declare(5)
-    monkeypatch.setattr(
-        coord.Lock, "acquire", lambda *a, **k: (single.group["a"].unschedule("job"), acquire(*a, **k))[1]
-    )
+    monkeypatch.setattr(coord.Lock, "acquire", lambda *a, **k: (single["a"].unschedule("job"), acquire(*a, **k))[1])
     single.run_until(NOON + 12)
     assert not single.runs and not single.timetables()
 
 
 def test_changing_schedules_leaks_neither_memory_nor_keys(single):
-    node, sizes = single.group["a"], []
+    node, sizes = single["a"], []
     for number in range(600):
         node.schedule(f"tenant/{number}", HOUR)(lambda: None)
         node.schedule("kept", DAY + number, replace=True)(lambda: None)
@@ -202,14 +188,14 @@ def test_changing_schedules_leaks_neither_memory_nor_keys(single):
 
 def test_a_lasting_problem_does_not_keep_past_problems_in_memory(single, monkeypatch):
     monkeypatch.setattr("coord._features.jobs.timer._REPORT_SECONDS", 5)
-    caller = caller_of(single.group["a"])
+    caller = caller_of(single["a"])
     single.declare(2)
     DECLARED.get(caller)["job"].can_run = lambda: False
     single.group.run(3)
     single.declare(2, name="tenant").pause()
     single.group.run(3)
     assert ("tenant", "paused") in TIMER.get(caller)._reported
-    single.group["a"].unschedule("tenant")
+    single["a"].unschedule("tenant")
     single.group.run(20)
     assert ("tenant", "paused") not in TIMER.get(caller)._reported
 
@@ -218,16 +204,19 @@ def test_a_lasting_problem_does_not_keep_past_problems_in_memory(single, monkeyp
 
 
 @pytest.mark.parametrize("limit", [600, 65_536])
-def test_any_number_of_schedules_is_announced(limit):
+def test_any_number_of_schedules_is_announced(deploy, limit):
     names = [f"{'ü' * 90}/{number}" for number in range(400 if limit > 600 else 10)]
-    with Deployment(NOON + 1, members=1, max_value_bytes=limit) as site:
+    with deploy(NOON + 1, members=1, max_value_bytes=limit) as site:
         for name in names:
             site.declare(DAY, name=name)
         site.group.run(20)
         assert serving_workers(store(site)) == {name: ["a"] for name in names}
-        assert serving_workers(store(site), without="a") == {} and len(site.keys("coord/serving/")) > 2
+        assert (
+            serving_workers(store(site), without=caller_of(site["a"]).owner) == {}
+            and len(site.keys("coord/serving/")) > 2
+        )
         for name in names[:-1]:
-            site.group["a"].unschedule(name)
+            site["a"].unschedule(name)
         site.group.run(20)
         assert serving_workers(store(site)) == {names[-1]: ["a"]} and len(site.keys("coord/serving/")) == 1
 
@@ -245,7 +234,7 @@ def test_the_announcement_adapts_to_a_lower_limit_of_the_leader():
 @pytest.mark.parametrize("value", [None, 1, [1, {"declined": 3}], ["job/1", {"declined": [[], 9]}], {"a": 1}], ids=str)
 def test_malformed_followed_keys_are_ignored(single, value):
     for key in ("serving/x", "once-triggers/job/1", "once-rests/job/!/paused!"):
-        single.group["a"].config[f"coord/{key}"] = value
+        single["a"].config[f"coord/{key}"] = value
     single.declare(5)
     single.run_until(NOON + 6)
     assert seconds(single) == [5]

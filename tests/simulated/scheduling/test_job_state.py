@@ -15,24 +15,12 @@ from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.store import CoordinatorStore
 from coord._member.jobs import job_summaries
 from coord._platform import logs
-from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
-from scheduling.test_rules import NOON, fail
-
-
-@pytest.fixture
-def site():
-    with Deployment(NOON + 1) as site:
-        yield site
-
-
-@pytest.fixture
-def single():
-    with Deployment(NOON + 1, members=1) as site:
-        yield site
+from scheduling.deployment import DAY, HOUR, MINUTE, NOON
+from scheduling.test_rules import fail
 
 
 def store(site, worker="a"):
-    return CoordinatorStore(caller_of(site.group[worker]))
+    return CoordinatorStore(caller_of(site[worker]))
 
 
 def state(site):
@@ -50,9 +38,9 @@ def messages(caplog):
 def test_a_run_is_cancelled_and_not_removed_after_a_failure_on_a_clock_that_is_ahead(site):
     site.set_clock("b", HOUR)
     with suppress(ZeroDivisionError):
-        site.group["b"].once("job", key="k", retry=0)(lambda: 1 / 0)()
+        site["b"].once("job", key="k", retry=0)(lambda: 1 / 0)()
 
-    @site.group["a"].once("job", key="k", retry=0)
+    @site["a"].once("job", key="k", retry=0)
     def job():
         assert state(site) == ("running", "running", 1)
         with pytest.raises(coord.CoordError, match="it is running"):
@@ -67,7 +55,7 @@ def test_a_run_is_cancelled_and_not_removed_after_a_failure_on_a_clock_that_is_a
 
 @pytest.mark.parametrize("time_limit", [None, 9])
 def test_a_run_that_outlives_its_record_is_still_running(single, time_limit):
-    @single.group["a"].once("job", key="unused", keep=2, retry=2, time_limit=time_limit)
+    @single["a"].once("job", key="unused", keep=2, retry=2, time_limit=time_limit)
     def job(hold):
         single.group.run(5)
         assert not single.keys("coord/once") and state(single) == ("running", "running", 0)
@@ -84,13 +72,13 @@ def test_a_run_that_outlives_its_record_is_still_running(single, time_limit):
 
 
 def test_a_removal_spares_a_run_that_starts_after_its_checks(single, monkeypatch):
-    job = single.group["a"].once("job", key="monday")(lambda: None)
+    job = single["a"].once("job", key="monday")(lambda: None)
     job()
-    tuesday = single.group["a"].once("job", key="tuesday")(lambda: None)
+    tuesday = single["a"].once("job", key="tuesday")(lambda: None)
     monkeypatch.setattr(operations, "_older_workers", lambda *_: tuesday())
     with pytest.raises(coord.CoordError, match="still in use"):
         operations.remove(store(single), "job")
-    assert single.group["a"].config["coord/once-newest/job"] == "tuesday" and tuesday.run().outcome == "done"
+    assert single["a"].config["coord/once-newest/job"] == "tuesday" and tuesday.run().outcome == "done"
 
 
 @pytest.mark.parametrize("error", [-HOUR, HOUR])
@@ -99,7 +87,7 @@ def test_a_timed_pause_lasts_its_duration_whatever_the_writers_clock_shows(site,
     site.set_clock("b", error)
     operations.pause(store(site, "b"), "job", "me", 32, "")
     # Workers of 0.3.0 compare `until` with their own clock.
-    assert site.group["b"].config[pause_path("job")]["until"] is None
+    assert site["b"].config[pause_path("job")]["until"] is None
     site.set_clock("b", 0)
     site.run_until(NOON + 31)
     assert not site.runs and [find_job(store(site, name), "job").state for name in "abc"] == ["paused"] * 3
@@ -126,8 +114,8 @@ def test_a_timed_pause_of_a_single_member_elapses_while_it_is_down(single):
 
 
 def test_a_resume_ends_an_older_pause_that_is_over_only_by_the_resumers_clock(site):
-    job = site.group["a"].once("job", key="k")(lambda: None)
-    site.group["a"].config[pause_path("job")] = {"by": "old", "since": site.now, "until": site.now + HOUR}
+    job = site["a"].once("job", key="k")(lambda: None)
+    site["a"].config[pause_path("job")] = {"by": "old", "since": site.now, "until": site.now + HOUR}
     site.set_clock("b", DAY)
     operations.resume(store(site, "b"), "job", "me")
     assert job.run().outcome == "ran"
@@ -136,7 +124,7 @@ def test_a_resume_ends_an_older_pause_that_is_over_only_by_the_resumers_clock(si
 @pytest.mark.parametrize("other", ["job/", "job/!", "job/!/paused!", "job/k", "job/!/!", "jo"])
 @pytest.mark.parametrize("duration", [None, HOUR])
 def test_another_job_never_touches_a_jobs_keys(single, other, duration):
-    node = single.group["a"]
+    node = single["a"]
     job = node.once("job", key="k")(lambda: 1 / 0)
     with suppress(ZeroDivisionError):
         job()
@@ -175,7 +163,7 @@ def descend(depth, error):
     ],
 )
 def test_a_long_error_keeps_its_useful_parts(single, error, end):
-    @single.group["a"].once("job", key="k")
+    @single["a"].once("job", key="k")
     def outermost():
         descend(60, error)
 
@@ -189,11 +177,11 @@ def test_a_long_error_keeps_its_useful_parts(single, error, end):
 
 def test_every_run_is_logged(single, caplog):
     caplog.set_level(logging.INFO, "coord.jobs")
-    job = single.group["a"].once("often", key="k", attempts=8, retry=0)(lambda: 1 / 0)
+    job = single["a"].once("often", key="k", attempts=8, retry=0)(lambda: 1 / 0)
     for _ in range(8):
         with suppress(ZeroDivisionError):
             job()
-    single.group["a"].once("slow", key="k")(lambda: single.group.run(2))()
+    single["a"].once("slow", key="k")(lambda: single.group.run(2))()
     *failed, started, completed = [record.getMessage() for record in messages(caplog)]
     assert len(failed) == 16 and failed[0] == "Job 'often' started attempt 1 for period 'k'."
     assert "ZeroDivisionError('division by zero'). The next attempt can start in 0 s" in failed[1]

@@ -8,17 +8,17 @@ from scheduling.deployment import DAY
 from scheduling.long_run import calendar_jobs, every, long_run, readme_job
 
 
-def test_the_example_of_the_readme():
+def test_the_example_of_the_readme(deploy):
     job = readme_job()
-    long_run([job], 80 * job.when, keys_max=999, check_memory=False)
+    long_run(deploy, [job], 80 * job.when, keys_max=999, check_memory=False)
 
 
 @pytest.mark.slow
-def test_an_interval_of_one_second_keeps_fewer_than_1000_keys():
+def test_an_interval_of_one_second_keeps_fewer_than_1000_keys(deploy):
     # Records are kept for 10 minutes, so the number of keys stops growing halfway.
-    long_run([every("job", 1)], 1100, keys_max=999, members=1)
+    long_run(deploy, [every("job", 1)], 1100, keys_max=999, members=1)
 
 
 @pytest.mark.slow
-def test_a_daily_and_a_monthly_job():
-    long_run(calendar_jobs(), 170 * DAY, keys_max=15)
+def test_a_daily_and_a_monthly_job(deploy):
+    long_run(deploy, calendar_jobs(), 170 * DAY, keys_max=15)

@@ -19,20 +19,8 @@ from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform import logs
 from coord.testing import Group
-from scheduling.deployment import DAY, HOUR, MINUTE, Deployment
-from scheduling.test_rules import NOON, fail, seconds
-
-
-@pytest.fixture
-def site():
-    with Deployment(NOON + 1) as site:
-        yield site
-
-
-@pytest.fixture
-def single():
-    with Deployment(NOON + 1, members=1) as site:
-        yield site
+from scheduling.deployment import DAY, HOUR, MINUTE, NOON
+from scheduling.test_rules import fail, seconds
 
 
 def store(site):
@@ -84,7 +72,7 @@ def test_a_trigger_overrides_a_pause_the_retry_delay_and_attempts(site):
     job.trigger(due=datetime.fromtimestamp(NOON - DAY, timezone.utc))
     with pytest.raises(coord.ConfigurationError, match="not a due time"):
         job.trigger(due=datetime.fromtimestamp(NOON - 1, timezone.utc))
-    assert seconds(site) == [0, 0, 0, -DAY] and not site.group["c"].config.keys("coord/once-triggers/")
+    assert seconds(site) == [0, 0, 0, -DAY] and not site["c"].config.keys("coord/once-triggers/")
     assert {attempt.triggered_by for attempt in attempts(site)} == {"c"}
 
 
@@ -115,7 +103,7 @@ def test_a_worker_that_is_late_for_a_trigger_does_not_take_the_lock(site, monkey
     ],
 )
 def test_the_recorded_error_has_the_filenames(single, error, text):
-    @single.group["a"].once("job", key="k")
+    @single["a"].once("job", key="k")
     def job():
         raise error
 
@@ -126,7 +114,7 @@ def test_the_recorded_error_has_the_filenames(single, error, text):
 
 def test_a_trigger_that_cannot_start_is_withdrawn(single):
     job = single.declare(HOUR)
-    with single.group["a"].lock("once:job"), pytest.raises(coord.CoordError, match="it is running in a"):
+    with single["a"].lock("once:job"), pytest.raises(coord.CoordError, match="it is running in a"):
         job.trigger()
     single.group.run(5)
     assert not single.runs
@@ -135,7 +123,7 @@ def test_a_trigger_that_cannot_start_is_withdrawn(single):
 def test_a_trigger_keeps_its_timeout_without_a_quorum(site):
     job = site.declare(HOUR, on="a")
     site.group.run(5)
-    site.group.partition(["a"], ["b", "c"])
+    site.isolate("a")
     started = site.now
     with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)):
         job.trigger(timeout=1)
@@ -144,19 +132,19 @@ def test_a_trigger_keeps_its_timeout_without_a_quorum(site):
 
 def test_a_trigger_reports_the_death_of_its_worker(site):
     job = site.declare(HOUR, on="a", work=lambda run: None)
-    DECLARED.get(caller_of(site.group["a"]))["job"].can_run = lambda: False
-    site.declare(HOUR, on="b", work=lambda run: site.group.kill("b"))
+    DECLARED.get(caller_of(site["a"]))["job"].can_run = lambda: False
+    site.declare(HOUR, on="b", work=lambda run: site.kill("b"))
     with pytest.raises(coord.CoordError, match="worker died"):
         job.trigger()
 
 
 def test_a_time_limit_records_the_stack_and_starts_the_retry_delay(site):
-    @site.group["a"].once("job", key="k", time_limit=7)
+    @site["a"].once("job", key="k", time_limit=7)
     def hanging(hold):
         started = site.now
         assert hold.lost.wait(20) and site.now - started == pytest.approx(7, abs=0.2)
 
-    with site.group["a"].lock("other"), pytest.raises(coord.LockLost, match="time_limit"):
+    with site["a"].lock("other"), pytest.raises(coord.LockLost, match="time_limit"):
         hanging()
     (attempt,) = attempts(site)
     assert attempt.error == "exceeded its time_limit of 7 s" and attempt.traceback
@@ -166,7 +154,7 @@ def test_a_time_limit_records_the_stack_and_starts_the_retry_delay(site):
 def test_a_time_limit_frees_a_schedule_whose_hung_run_has_already_lost_its_lock(single):
     def work(run):
         if len(single.runs) == 1:
-            single.group.lose_lock_now("a")
+            single.lose_session("a")
             single.group.run(17)
 
     single.declare(5, work=work, time_limit=7, fenced=True)
@@ -176,7 +164,7 @@ def test_a_time_limit_frees_a_schedule_whose_hung_run_has_already_lost_its_lock(
 
 def test_a_cancel_frees_the_lock_of_a_holder_that_has_not_started_its_run(single):
     single.declare(HOUR)()
-    hold = single.group["a"].lock("once:job").acquire()
+    hold = single["a"].lock("once:job").acquire()
     assert operations.cancel(store(single), "job", "operator") == ("a", None)
     assert hold.lost.wait(5) and [attempt.state for attempt in attempts(single)] == ["done"]
     single.group.run(2)
@@ -185,7 +173,7 @@ def test_a_cancel_frees_the_lock_of_a_holder_that_has_not_started_its_run(single
 
 
 def test_a_cancel_that_the_group_cannot_perform_changes_nothing(single, monkeypatch):
-    @single.group["a"].once("job", key="k")
+    @single["a"].once("job", key="k")
     def job():
         with pytest.raises(coord.Unsupported):
             operations.cancel(store(single), "job", "operator")
@@ -209,7 +197,7 @@ def test_retries_back_off_by_default_and_a_success_keeps_the_last_errors(single)
 
 def test_only_the_first_takeover_after_a_crash_is_immediate(single, caplog):
     def crash(run):
-        single.group.lose_lock_now("a")
+        single.lose_session("a")
 
     single.declare("0 13 * * *", work=crash, fenced=True)
     single.run_through([NOON + HOUR])
@@ -220,7 +208,7 @@ def test_only_the_first_takeover_after_a_crash_is_immediate(single, caplog):
 
 @pytest.mark.parametrize(("options", "delay"), [({}, 10), ({"lock_delay": 3}, 3), ({"fenced": True}, 0)])
 def test_the_lock_delay_can_be_set(site, options, delay):
-    site.declare(40, work=lambda run: len(site.runs) > 1 or site.group.kill(run.worker), **options)
+    site.declare(40, work=lambda run: len(site.runs) > 1 or site.kill(run.worker), **options)
     site.run_until(NOON + 70)
     assert 9 < site.runs[1].began - site.runs[0].began - delay < 15
 
@@ -255,8 +243,8 @@ def test_a_step_beyond_its_field_is_logged(single, caplog, when, warns):
 
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 60))])
-def test_operations_under_faults(seed):
-    with Deployment(NOON + 1, seed=seed) as site:
+def test_operations_under_faults(deploy, seed):
+    with deploy(NOON + 1, seed=seed) as site:
         _Faults(site, random.Random(seed)).run()
 
 
@@ -269,7 +257,7 @@ class _Faults:
         self.jobs = {name: self.declare(name) for name in site.names}
 
     def declare(self, name):
-        return self.group[name].schedule("job", DAY, fenced=True)(self.work)
+        return self.site[name].schedule("job", DAY, fenced=True)(self.work)
 
     def work(self, hold):
         self.overlaps += [other for other in self.holds if other.held() and hold.held()]
@@ -285,7 +273,7 @@ class _Faults:
 
     def fault(self):
         group, (name, other) = self.group, self.rng.sample(self.site.names, 2)
-        action = self.rng.choice([(group.partition, [name]), (group.cut, name, other), (setattr, group, "loss", 0.2)])
+        action = self.rng.choice([(self.site.isolate, name), (group.cut, name, other), (setattr, group, "loss", 0.2)])
         group.after(self.rng.expovariate(50), *action)
         group.after(self.rng.choice([1, 5, 15]), lambda: (group.heal(), setattr(group, "loss", 0.0)))
 

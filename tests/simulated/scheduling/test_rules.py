@@ -9,23 +9,7 @@ import pytest
 
 from coord._features.jobs.records import record_path
 from coord._platform import logs
-from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
-
-#: A whole number of every interval below.
-NOON = utc("2026-06-01 12:00")
-
-
-@pytest.fixture
-def site():
-    with Deployment(NOON + 1) as site:
-        yield site
-
-
-@pytest.fixture
-def single():
-    """One member is several times as fast to simulate as three."""
-    with Deployment(NOON + 1, members=1) as site:
-        yield site
+from scheduling.deployment import DAY, HOUR, MINUTE, NOON, utc
 
 
 def seconds(site):
@@ -46,7 +30,7 @@ def test_a_virtual_group_runs_schedules_from_a_fixed_date(coord_virtual_group):
 
 
 def test_skipped_time_counts_for_ttls_across_a_change_of_leader(site):
-    site.group["a"].config.put("k", 1, ttl=DAY)
+    site["a"].config.put("k", 1, ttl=DAY)
     site.skip_to(NOON + DAY - MINUTE)
     site.restart(site.group.leader().name)
     assert site.keys() == ["k"]
@@ -64,9 +48,9 @@ def test_each_due_time_runs_once_and_promptly(site):
 # -- deployments
 
 
-def test_neither_a_first_start_nor_a_changed_timetable_runs_at_an_odd_hour():
+def test_neither_a_first_start_nor_a_changed_timetable_runs_at_an_odd_hour(deploy):
     night, afternoon = utc("2026-06-02 02:00"), utc("2026-06-03 13:00")
-    with Deployment(utc("2026-06-01 14:00")) as site:
+    with deploy(utc("2026-06-01 14:00")) as site:
         site.declare("0 2 * * *")
         site.run_through([night])
         site.skip_to(utc("2026-06-02 14:00"))
@@ -87,11 +71,11 @@ def test_a_changed_time_zone_is_a_new_timetable(single):
     assert seconds(single) == [23 * HOUR]
 
 
-def test_a_group_that_has_lost_its_data_does_not_repeat_the_last_run(single):
+def test_a_group_that_has_lost_its_data_does_not_repeat_the_last_run(deploy, single):
     single.declare("0 13 * * *")
     single.run_through([NOON + HOUR])
     assert seconds(single) == [HOUR]
-    with Deployment(single.now + MINUTE, members=1) as empty:
+    with deploy(single.now + MINUTE, members=1) as empty:
         empty.declare("0 13 * * *")
         empty.run_through([NOON + HOUR + DAY])
         assert seconds(empty) == [HOUR + DAY]
@@ -233,9 +217,9 @@ def test_a_monthly_run_follows_an_outage_of_weeks_that_ends_on_its_day(single):
 def test_a_due_time_without_a_quorum_runs_when_the_quorum_is_back(site):
     site.declare(MINUTE, on="a")
     site.skip_to(NOON + 55)
-    site.group.kill("b")
-    site.group.kill("c")
-    site.group.after(30, site.group.restart, "b")
+    site.kill("b")
+    site.kill("c")
+    site.group.after(30, site.start, "b")
     site.run_until(NOON + 100)
     assert seconds(site) == [60] and site.runs[0].began > NOON + 85
 
@@ -262,6 +246,7 @@ def test_a_slow_run_is_overdue_only_once_it_blocks_the_following_due_time(single
 
     single.declare("0 2 * * *", work=work)
     single.run_through([night])
+    single.group.wait_until(lambda: single.runs[0].ended)
     single.group.run(2)
     assert overdue == [0, pytest.approx(10 * MINUTE, abs=1)]
     assert single.dues() == [night, night + DAY] and single.overdue() == 0
@@ -293,7 +278,7 @@ def test_an_exception_is_logged_and_recorded_and_the_timer_continues(single, cap
     single.declare(5, work=work)
     single.run_until(NOON + 16)
     assert seconds(single) == [5, 10, 15]
-    record = single.group["a"].config[record_path("job", "2026-06-01T12:00:05+00:00")]
+    record = single["a"].config[record_path("job", "2026-06-01T12:00:05+00:00")]
     assert (record["state"], record["error"]) == ("failed", repr(error))
     logs.flush(60)
     assert [entry.exc_info[1] for entry in caplog.records if entry.levelno == logging.ERROR] == [error]
@@ -324,7 +309,7 @@ def test_a_successful_retry_completes_the_due_time(site):
 
 @pytest.mark.parametrize(("attempts", "expected"), [(None, [60, 60, 120]), (1, [60, 120])])
 def test_another_worker_repeats_the_run_of_a_killed_worker_unless_attempts_is_1(site, attempts, expected):
-    site.declare(MINUTE, attempts=attempts, work=lambda run: len(site.runs) > 1 or site.group.kill(run.worker))
+    site.declare(MINUTE, attempts=attempts, work=lambda run: len(site.runs) > 1 or site.kill(run.worker))
     site.skip_to(NOON + 59)
     site.run_until(NOON + 85)
     assert seconds(site) == expected[:-1]

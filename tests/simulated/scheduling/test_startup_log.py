@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from coord._features.jobs import startup_log
 from coord._platform import logs
-from scheduling.deployment import Deployment
-from scheduling.test_rules import NOON
+from scheduling.deployment import NOON
 from support.waiting import MAX_WAIT
 
 
-def test_one_worker_lists_each_schedule_up_to_a_limit(caplog, monkeypatch):
+def test_one_worker_lists_each_schedule_up_to_a_limit(deploy, caplog, monkeypatch):
     caplog.set_level("INFO", "coord.jobs")
     monkeypatch.setattr(startup_log, "_LISTED_MAX", 3)
-    with Deployment(NOON + 1) as site:
+    with deploy(NOON + 1) as site:
         for node in (site.group.leader(), *site.group.followers()):
             for number in range(6):
                 node.schedule(f"listed{number}", "0 2 * * *", tz="Asia/Tokyo")(lambda: None)

@@ -12,25 +12,22 @@ import pytest
 import coord
 from coord._features.calls.caller import caller_of
 from coord._features.calls.local_view import LocalView
+from coord._features.calls.remote_view import RemoteView
 from coord._features.config_map import ConfigMap
 from coord._features.finishing import begin_finishing
 from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock
-from scheduling.deployment import HOUR, MINUTE, Deployment
+from scheduling.deployment import HOUR, MINUTE, NOON
 from scheduling.preference import Scenario
-from scheduling.test_rules import NOON, fail, seconds
+from scheduling.test_rules import fail, seconds
 from support.slow import slow
 
 #: The latest start of a run that nothing delays, in seconds.
 PROMPT = 0.15
-
-
-@pytest.fixture
-def site():
-    with Deployment(NOON + 1) as site:
-        yield site
+#: Through these, a member and a client read the state.
+VIEWS = (LocalView, RemoteView)
 
 
 @pytest.fixture
@@ -48,8 +45,9 @@ def requests(monkeypatch):
         monkeypatch.setattr(owner, method, counted)
 
     spy("read", ConfigMap, "entry", lambda config: config._caller)
-    spy("read", LocalView, "peek", lambda view: view._caller)
-    spy("read", LocalView, "lock", lambda view: view._caller)
+    for kind in VIEWS:
+        spy("read", kind, "peek", lambda view: view._caller)
+        spy("read", kind, "lock", lambda view: view._caller)
     spy("write", CoordinatorStore, "commit", lambda store: store._caller)
     spy("lock", Lock, "acquire", lambda lock: lock._caller)
     return seen
@@ -68,8 +66,8 @@ def lead_elsewhere(site, worker):
 # -- the preferred worker
 
 
-def test_the_preferred_worker_starts_at_the_due_time_and_backups_read_one_key(requests):
-    with Deployment(NOON + 1, members=5) as site:
+def test_the_preferred_worker_starts_at_the_due_time_and_backups_read_one_key(deploy, requests):
+    with deploy(NOON + 1, members=5) as site:
         site.declare(20)
         first, *backups = site.order()
         requests.clear()
@@ -93,17 +91,17 @@ def test_backups_do_not_compete_with_the_preferred_worker_if_grace_is_short(site
 
 
 def block_event_loop(site, worker):
-    DECLARED.get(caller_of(site.group[worker]))["job"].is_responsive = lambda *_: False
+    DECLARED.get(caller_of(site[worker]))["job"].is_responsive = lambda *_: False
 
 
 #: What happens to the preferred worker just before the due time, and by how many seconds that delays the run.
 FAULTS = {
-    "frozen": (lambda site, worker: site.group.pause(worker), 1),
-    "killed": (lambda site, worker: site.group.kill(worker), 1),
+    "frozen": (lambda site, worker: site.pause(worker), 1),
+    "killed": (lambda site, worker: site.kill(worker), 1),
     "blocked event loop": (block_event_loop, 1),
-    "finishing": (lambda site, worker: begin_finishing(caller_of(site.group[worker])), 0),
-    "stopped": (lambda site, worker: site.group[worker].stop(), 0),
-    "unscheduled": (lambda site, worker: site.group[worker].unschedule("job"), 0),
+    "finishing": (lambda site, worker: begin_finishing(caller_of(site[worker])), 0),
+    "stopped": (lambda site, worker: site[worker].stop(), 0),
+    "unscheduled": (lambda site, worker: site[worker].unschedule("job"), 0),
 }
 
 
@@ -127,17 +125,17 @@ def test_a_worker_is_preferred_again_once_its_event_loop_responds(site):
     first, second, _ = site.order()
     block_event_loop(site, first)
     site.run_until(NOON + 25)
-    del DECLARED.get(caller_of(site.group[first]))["job"].is_responsive
+    del DECLARED.get(caller_of(site[first]))["job"].is_responsive
     site.run_until(NOON + 35)
     assert [run.worker for run in site.runs] == [second, second, first]
 
 
-def test_the_last_of_many_workers_takes_over_if_no_other_can_run():
-    with Deployment(NOON + 1, members=5) as site:
+def test_the_last_of_many_workers_takes_over_if_no_other_can_run(deploy):
+    with deploy(NOON + 1, members=5) as site:
         site.declare(3)
         *others, last = site.order()
         for worker in others:
-            DECLARED.get(caller_of(site.group[worker]))["job"].can_run = lambda: False
+            DECLARED.get(caller_of(site[worker]))["job"].can_run = lambda: False
         site.run_until(NOON + 22)
         assert seconds(site)[-3:] == [15, 18, 21] and {run.worker for run in site.runs} == {last}
 
@@ -145,10 +143,10 @@ def test_the_last_of_many_workers_takes_over_if_no_other_can_run():
 def test_a_worker_whose_session_expired_returns_to_the_roster(site):
     site.declare(30)
     first = site.order()[0]
-    site.group.pause(first)
+    site.pause(first)
     site.run_until(NOON + 22)
     assert len(site.keys("coord/serving/")) == 2
-    site.group.resume(first)
+    site.resume(first)
     site.run_until(NOON + 31)
     assert [run.worker for run in site.runs] == [first] and len(site.keys("coord/serving/")) == 3
 
@@ -174,8 +172,8 @@ def test_a_worker_that_failed_is_preferred_again_only_after_a_success(site):
 
 
 @pytest.mark.parametrize("seed", [0, 2, 3, 7, 8, *slow(*range(9, 60))])
-def test_the_preference_costs_no_run(seed):
-    Scenario(seed).run()
+def test_the_preference_costs_no_run(deploy, seed):
+    Scenario(seed, deploy).run()
 
 
 def test_a_retry_without_a_delay_prefers_another_worker_and_is_not_a_busy_loop(site):
@@ -189,7 +187,7 @@ def test_the_worker_that_failed_retries_if_no_other_does(site):
     first, second = site.order()
     lead_elsewhere(site, second)
     site.run_until(NOON + 62)
-    site.group.pause(second)
+    site.pause(second)
     site.run_until(NOON + 66)
     assert [run.worker for run in site.runs] == [first, first]
 
@@ -198,15 +196,15 @@ def test_the_worker_that_failed_retries_if_no_other_does(site):
 
 
 def lose_connection(site, worker):
-    site.group.partition([worker], [other for other in site.names if other != worker])
+    site.isolate(worker)
     site.group.run(4)
     site.group.heal()
 
 
 def expire_session(site, worker):
-    site.group.pause(worker)
+    site.pause(worker)
     site.group.run(20)
-    site.group.resume(worker)
+    site.resume(worker)
 
 
 DISTURBANCES = {
@@ -266,7 +264,7 @@ def test_a_long_run_elsewhere_causes_no_request_and_its_end_starts_the_next(site
     site.declare(30)
     first, holder, _ = site.order()
     lead_elsewhere(site, first)
-    with site.group[holder].lock("once:job"):
+    with site[holder].lock("once:job"):
         site.run_until(NOON + 30)
         assert_quiet(site, requests, disturbance, first)
         released = site.now
@@ -296,9 +294,10 @@ def test_without_a_subscription_a_held_lock_is_checked_less_and_less_often(site,
         monkeypatch.setattr(presence, "_OBSERVED_MAX", 0)
     else:
         error = coord.QueueFull("limit")
-        monkeypatch.setattr(LocalView, "observe", lambda _, name, changed, ended: ended(error) or (lambda: None))
+        for kind in VIEWS:
+            monkeypatch.setattr(kind, "observe", lambda _, name, changed, ended: ended(error) or (lambda: None))
     site.declare(HOUR, on="a")
-    with site.group["b"].lock("once:job"):
+    with site["b"].lock("once:job"):
         site.skip_to(NOON + HOUR + 20)
         requests.clear()
         site.group.run(80)
@@ -308,7 +307,8 @@ def test_without_a_subscription_a_held_lock_is_checked_less_and_less_often(site,
 
 
 def test_a_worker_that_may_follow_nothing_still_runs_and_resumes(site, monkeypatch):
-    monkeypatch.setattr(LocalView, "follow", lambda _, prefix, changed, ended: ended(coord.AuthenticationError("no")))
+    for kind in VIEWS:
+        monkeypatch.setattr(kind, "follow", lambda _, prefix, changed, ended: ended(coord.AuthenticationError("no")))
     job = site.declare(30)
     site.run_until(NOON + 35)
     job.pause()
@@ -323,7 +323,7 @@ def test_a_worker_that_may_follow_nothing_still_runs_and_resumes(site, monkeypat
 
 
 @pytest.mark.parametrize("seed", [*range(3), *slow(*range(3, 40))])
-def test_no_due_time_is_missed_or_repeated_under_faults_and_churn(seed):
+def test_no_due_time_is_missed_or_repeated_under_faults_and_churn(deploy, seed):
     rng, period, periods = random.Random(seed), 40, 8
     options = {"jitter": rng.choice([0, 5]), "retry": 2, "fenced": True}
 
@@ -339,18 +339,17 @@ def test_no_due_time_is_missed_or_repeated_under_faults_and_churn(seed):
     def redeclare(worker):
         site.declare(period, on=[worker], work=work, replace=True, **options)
 
-    with Deployment(NOON + 1, seed=seed) as site:
+    with deploy(NOON + 1, seed=seed) as site:
         group = site.group
         site.declare(period, work=work, **options)
         for number in range(1, periods + 1):
             worker, duration = rng.choice(site.names), rng.choice([0.5, 3, 14])
-            others = [other for other in site.names if other != worker]
             start, end = rng.choice(
                 [
-                    ((group.pause, worker), (group.resume, worker)),
-                    ((group.partition, [worker], others), (group.heal,)),
+                    ((site.pause, worker), (site.resume, worker)),
+                    ((site.isolate, worker), (group.heal,)),
                     ((setattr, group, "loss", 0.2), (setattr, group, "loss", 0.0)),
-                    ((group[worker].unschedule, "job"), (redeclare, worker)),
+                    ((site[worker].unschedule, "job"), (redeclare, worker)),
                     ((restart, worker), (int,)),
                 ]
             )

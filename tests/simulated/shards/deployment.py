@@ -17,7 +17,7 @@ from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import DiskWatcher
 from coord.transports.base import UP
-from shards.client import ClientProcess, identify_greenlets_as_threads
+from support.client_process import ClientProcess, identify_greenlets_as_threads
 
 #: The defaults, with fewer heartbeats to simulate.
 OPTIONS = coord.Options(heartbeat=0.3)
@@ -151,7 +151,7 @@ class Deployment:
     def observer(self):
         """A client that is not a worker."""
         if self._observer is None:
-            self._observer = ClientProcess(self.simulation, "observer", OPTIONS, lambda: None).client.start()
+            self._observer = ClientProcess(self.simulation, "observer", OPTIONS).client.start()
         return self._observer
 
     def add(self, *, linger=lambda item: 0.0, **arguments):

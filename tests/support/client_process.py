@@ -41,7 +41,10 @@ class ClientProcess:
 
     propose, read, wake = SimProcess.propose, SimProcess.read, SimProcess.wake
 
-    def __init__(self, simulation, name, options, after_iteration):
+    def __init__(self, simulation, name, options, after_iteration=lambda: None, *, member=None, client_name=None):
+        """name: unique in the simulation. client_name: the name that the group sees, by default `name`.
+        member: the member on this client's host, which it prefers. By default, it picks one at random."""
+        client_name = client_name or name
         self.simulation, self.name, self._after_iteration = simulation, name, after_iteration
         self.dead, self.busy, self.paused_until, self.failure, self.parked = False, False, 0.0, None, []
         self.calls, self.proposals, self.reads = deque(), [], []
@@ -51,9 +54,11 @@ class ClientProcess:
         self._main = getcurrent()
         simulation.add_place(name, name, options, StartArguments({}))
         simulation.processes[name] = self
-        rng, addresses = stream(simulation.seed, "client", name), list(simulation.addresses.values())
+        rng = stream(simulation.seed, "client", name)
+        addresses = [address_of(member)] if member else list(simulation.addresses.values())
+        self.owner = f"{client_name}~{len(simulation.names):08x}"
         self.replica = Remote(
-            Identity(f"{name}~00000001", rng.getrandbits(64) | 1, 0),
+            Identity(self.owner, rng.getrandbits(64) | 1, 0),
             simulation.group,
             MemberSelector(addresses, rng),
             options,
@@ -62,7 +67,7 @@ class ClientProcess:
             rng=rng,
             now=simulation.local_time(name),
         )
-        self.client = coord.Client(addresses, group=simulation.group, name=name, options=options)
+        self.client = coord.Client(addresses, group=simulation.group, name=client_name, options=options)
         set_backend(self.client, _Backend(self, addresses))
 
     # The network and the background thread.
@@ -119,11 +124,17 @@ class ClientProcess:
 
         until = self.now() + (math.inf if seconds is None else max(0.0, seconds))
         if getcurrent() is self._main:
-            assert until < math.inf, f"the test waits for {what} without a timeout"
+            if until == math.inf:
+                assert self.simulation.run_until(condition, self.now() + 600), f"the test waits forever for {what}"
             return self.simulation.run_until(condition, until)
         if not condition():
             self._main.switch(condition, until)
         return condition()
+
+    @property
+    def is_current(self):
+        """Whether the caller is a thread of this process."""
+        return getcurrent() in self._threads
 
     def sleep(self, seconds):
         self.wait(bool, seconds)
@@ -135,6 +146,8 @@ class ClientProcess:
             if not ready:
                 return
             for thread in ready:
+                if self.dead:
+                    return
                 self._threads[thread] = thread.switch()
                 if thread.dead:
                     del self._threads[thread]
@@ -207,15 +220,15 @@ class _ClientLoop(VirtualLoop):
 
 class _Backend(ClientBackend):
     def __init__(self, process, addresses):
-        super().__init__(process.client, addresses, name=process.name)
         self._process = process
+        super().__init__(process.client, addresses, name=process.client.name)
 
     def begin_run(self, timeout):
         super().begin_run(timeout)
         shutdown.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
 
     def _take_name(self, name):
-        self._caller.rename(name, f"{name}~00000001")
+        self._caller.rename(name, self._process.owner)
 
     def _make_loop(self):
         return _ClientLoop(self._process)

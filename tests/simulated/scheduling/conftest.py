@@ -1,0 +1,25 @@
+"""Runs each test twice: on workers that are members, and on workers that are clients."""
+
+import pytest
+
+from scheduling.clients import DEPLOYMENTS
+from scheduling.deployment import NOON
+
+
+@pytest.fixture(params=DEPLOYMENTS)
+def deploy(request):
+    """The class of the deployment."""
+    return DEPLOYMENTS[request.param]
+
+
+@pytest.fixture
+def site(deploy):
+    with deploy(NOON + 1) as site:
+        yield site
+
+
+@pytest.fixture
+def single(deploy):
+    """One member is several times as fast to simulate as three."""
+    with deploy(NOON + 1, members=1) as site:
+        yield site

@@ -93,11 +93,14 @@ class Server:
 
 class Etcd(ExitStack):
     """An etcd cluster. Its clients and relays are closed with it. flags: passed to each server. tls: the query string
-    of the address."""
+    of the address. defaults: keep etcd's own election settings."""
 
-    def __init__(self, size=1, *flags, tls=""):
+    def __init__(self, size=1, *flags, tls="", defaults=False):
         super().__init__()
         self._program, self._size, self._flags, self._tls = program("etcd", "etcd-server"), size, flags, tls
+        if not defaults:
+            fast_start = ["--heartbeat-interval=20", "--election-timeout=200"] if size == 1 else []
+            self._flags = ["--pre-vote", *fast_start, *flags]
 
     def __enter__(self):
         try:
@@ -121,8 +124,8 @@ class Etcd(ExitStack):
                     *self.identity_flags(server),
                     f"--listen-peer-urls=http://127.0.0.1:{server.peer_port}",
                 ),
-                *(f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--pre-vote"),
-                *(() if self._size > 1 else ("--heartbeat-interval=20", "--election-timeout=200")),
+                f"--listen-client-urls={url}",
+                f"--advertise-client-urls={url}",
                 *self._flags,
             ]
             if server.relay is not None:

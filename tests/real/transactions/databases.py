@@ -76,6 +76,8 @@ class Postgres:
     template: a stopped server to copy, which is much faster than `initdb`. The copy has the same system identifier.
     """
 
+    INITDB_OPTIONS = ("--locale=C", "--wal-segsize=1")
+
     def __init__(self, prepared=20, template=None, **settings):
         self.port, self._process, self._template = free_port(), None, template
         #: Additional environment variables for the server.
@@ -101,7 +103,7 @@ class Postgres:
             subprocess.run(["cp", "-Rp", self._template._directory / "data", "data"], check=True, **self._as)
             self.start()
             return
-        arguments = ["-NA", "trust", "-U", "root", "-E", "UTF8", "--locale=C", "--wal-segsize=1", "data"]
+        arguments = ["-NA", "trust", "-U", "root", "-E", "UTF8", *self.INITDB_OPTIONS, "data"]
         subprocess.run([INITDB, *arguments], check=True, **self._as)
         self.start()
         self.ask("CREATE USER app")
@@ -149,3 +151,13 @@ class Postgres:
             with suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
         self._process.wait(MAX_WAIT)
+
+
+class DefaultPostgres(Postgres):
+    """A server with default settings. It sorts text by the rules of a language, as most installations do."""
+
+    INITDB_OPTIONS = ("--locale=C", "--locale-provider=icu", "--icu-locale=en-US")
+
+    def __init__(self):
+        super().__init__()
+        self.settings = {}

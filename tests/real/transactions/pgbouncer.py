@@ -23,8 +23,16 @@ class PgBouncer:
     client run in different sessions. Pass `prepare_threshold=None` to psycopg if a statement runs more than five times.
     """
 
-    def __init__(self, server_port, pool_size=3, **settings):
+    def __init__(self, server_port, pool_size=3, *, defaults=False, **settings):
+        """defaults: keep PgBouncer's own pool settings, except for those in `settings`."""
         self.port, self._server_port, self._pool_size, self._process = free_port(), server_port, pool_size, None
+        tuning = {
+            "pool_mode": "transaction",
+            "default_pool_size": pool_size,
+            "min_pool_size": pool_size,
+            "server_round_robin": 1,
+            "server_login_retry": 0.1,
+        }
         self._settings = {
             "listen_addr": "127.0.0.1",
             "listen_port": self.port,
@@ -32,11 +40,7 @@ class PgBouncer:
             "auth_type": "trust",
             "auth_file": "users",
             "admin_users": "root",
-            "pool_mode": "transaction",
-            "default_pool_size": pool_size,
-            "min_pool_size": pool_size,
-            "server_round_robin": 1,
-            "server_login_retry": 0.1,
+            **({} if defaults else tuning),
             **settings,
         }
 

@@ -1,0 +1,115 @@
+"""A restart of PostgreSQL or etcd, with the default settings of coord and of every server.
+
+Other tests tune these servers for speed, which can hide a fault that every user would meet.
+"""
+
+import signal
+import threading
+import time
+from contextlib import ExitStack, suppress
+
+import pytest
+
+import coord
+from support.etcd_servers import Etcd
+from support.waiting import MAX_WAIT, until
+from transactions import databases, pgbouncer
+
+# On a busy machine, the restart could outlast the default session_ttl.
+pytestmark = [pytest.mark.slow, pytest.mark.alone]
+
+DOWN_SECONDS = 2
+
+
+class RunRepeated(AssertionError):
+    pass
+
+
+def start_postgres(stack, pooler):
+    """Return the server's address, and a function that restarts it. `pooler` has PgBouncer's settings, or is None."""
+    if databases.INITDB is None:
+        pytest.skip(databases.MISSING)
+    server = stack.enter_context(databases.DefaultPostgres())
+    port = server.port
+    if pooler is not None:
+        if pgbouncer.PGBOUNCER is None:
+            pytest.skip(pgbouncer.PGBOUNCER_MISSING)
+        port = stack.enter_context(pgbouncer.PgBouncer(port, defaults=True, **pooler)).port
+
+    def restart(meanwhile):
+        server.stop(signal.SIGINT)
+        meanwhile()
+        server.start()
+
+    return f"postgresql://app@127.0.0.1:{port}/one", restart
+
+
+def start_etcd(stack, size):
+    etcd = stack.enter_context(Etcd(size, defaults=True))
+
+    def restart(meanwhile):
+        leader = etcd.leader()
+        leader.kill()
+        meanwhile()
+        leader.start()
+
+    return etcd.address, restart
+
+
+login_retry = pytest.mark.xfail(
+    raises=RunRepeated, reason="PgBouncer refuses logins for server_login_retry (15 s), so the sessions expire"
+)
+
+
+@pytest.mark.parametrize(
+    ("start", "setup"),
+    [
+        pytest.param(start_postgres, None, id="postgres"),
+        pytest.param(start_postgres, {}, id="pgbouncer", marks=login_retry),
+        pytest.param(start_postgres, {"pool_mode": "transaction"}, id="pgbouncer-transaction", marks=login_retry),
+        pytest.param(start_etcd, 1, id="etcd"),
+        pytest.param(start_etcd, 3, id="etcd-cluster"),
+    ],
+)
+def test_a_short_restart_loses_no_write_and_repeats_no_run(start, setup):
+    runs = []
+    finish = threading.Event()
+    keys = ["k/B", "k/_", "k/a", "k/é"]  # a language's collation has another order
+
+    def job(due):
+        runs.append(due)
+        finish.wait(5 * MAX_WAIT)
+
+    def writes(worker):
+        with suppress(coord.Unavailable, coord.OutcomeUnknown):
+            return worker.config.put("traffic", 1, timeout=0.5)
+
+    def keep_writing():
+        end = time.monotonic() + DOWN_SECONDS
+        while time.monotonic() < end:
+            writes(first)
+
+    with ExitStack() as stack:
+        address, restart = start(stack, setup)
+        workers = [stack.enter_context(coord.from_env(endpoints=address, name=name, registry=None)) for name in "ab"]
+        first, second = workers
+        stack.callback(finish.set)
+        for key in keys:
+            first.config[key] = 1
+        with first.lock("lock", timeout=MAX_WAIT) as hold:
+            token = hold.token
+        for worker in workers:
+            # No further due time follows during the test.
+            scheduled = worker.schedule("job", "0 0 29 2 *", immediately=True)(job)
+        until(lambda: runs, "the run starts")
+
+        restart(keep_writing)
+
+        until(lambda: all(map(writes, workers)), "both workers write again")
+        assert second.config.keys("k/", linearizable=True) == keys
+        with second.lock("lock", timeout=MAX_WAIT) as hold:
+            assert hold.token > token
+        finish.set()
+        until(scheduled.last_success, "a run is recorded", interval=0.2)
+        if len(runs) > 1:
+            raise RunRepeated(runs)

@@ -1,0 +1,68 @@
+"""The servers that other tests tune, with their default settings. `test_start_and_stop` tunes only uWSGI."""
+
+import shlex
+import signal
+import sys
+from contextlib import ExitStack, contextmanager
+
+import pytest
+
+from frameworks.server import Server
+from serving.events import events
+from serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles
+from support.ports import free_port
+from support.waiting import LONG_WAIT, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="platform: reads /proc")]
+
+# The numbers of processes are set only where the default depends on the machine.
+SETUPS = {
+    "gunicorn": Setup("gunicorn serving.web:wsgi --bind unix:{socket}", 1),
+    "celery": Setup("celery --app serving.tasks worker --concurrency 2", 0),
+    "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 0),
+    "dramatiq": Setup("dramatiq serving.actors --processes 2", 2),
+    "pyuwsgi": Setup(
+        "frameworks.run_uwsgi --master --http-socket {socket} --module serving.web:wsgi "
+        f"--binary-path '{sys.executable}'",
+        1,
+    ),
+}
+
+
+@contextmanager
+def started(name, directory, request):
+    pytest.importorskip(name)
+    command = shlex.split(SETUPS[name].command.format(socket="{socket}", directory=directory))
+    with ExitStack() as stack:
+        variables = prepare(name, "from_env", directory, stack, request)
+        # Before version 2, Dramatiq's default middleware serves metrics on all interfaces.
+        variables |= {"DEFAULTS": "1", "dramatiq_prom_host": "127.0.0.1", "dramatiq_prom_port": str(free_port())}
+        server = stack.enter_context(Server(directory, *command, variables=variables))
+        stack.callback(lambda: print(server.log()))
+        yield server
+
+
+@pytest.mark.parametrize("name", ["gunicorn", "celery", "rq", "dramatiq"])
+def test_the_work_finishes_after_sigterm(name, directory, request):
+    def terminate(worker):
+        server.process.send_signal(signal.SIGTERM)
+        # RQ may wait a minute for one of its own threads.
+        until(lambda: not roles(server)[worker], "the worker starts to shut down", LONG_WAIT)
+
+    with started(name, directory, request) as server:
+        workers = await_workers(server, SETUPS[name])
+        during_a_run(server, terminate)
+        server.process.wait(LONG_WAIT)
+        assert pids(server, "began", "held") <= workers
+        assert events(server, "ended") == events(server, "began")
+        assert "Traceback" not in server.log()
+
+
+def test_the_work_resumes_after_sigterm_has_made_uwsgi_reload(directory, request):
+    with started("pyuwsgi", directory, request) as server:
+        old = await_workers(server, SETUPS["pyuwsgi"])
+        during_a_run(server, lambda _: server.process.send_signal(signal.SIGTERM))
+        new = await_workers(server, SETUPS["pyuwsgi"], replaced=old)
+        until(lambda: new & pids(server, "ended"), "the new worker runs the job")
+        dues = [due for _, due in events(server, "ended")]
+        assert len(set(dues)) == len(dues)

@@ -366,6 +366,13 @@ def run_all() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
+def test_each_mutant_of_the_lock_table_applies(mutant: str) -> None:
+    owner, name, _ = MUTANTS[mutant]
+    assert hasattr(owner, name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mutant", MUTANTS)
 def test_each_mutant_of_the_lock_table_is_caught(mutant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     owner, name, replacement = MUTANTS[mutant]
     monkeypatch.setattr(owner, name, replacement)

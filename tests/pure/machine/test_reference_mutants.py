@@ -13,7 +13,7 @@ from coord._consensus.machine.state_snapshot import DamagedState
 from fuzz import locks
 from simulation.rewrite import Edit, rewritten
 
-_MUTANTS = {
+MUTANTS = {
     "a revocation ignores the token": Edit(lock_commands, "revoke", "token in (hold.token, hold.alias)", "True"),
     "a revocation hits every reader": Edit(lock_commands, "revoke", "hold.session == holder", "True"),
     "a revocation recalls nothing": Edit(lock_commands, "revoke", "table.recall(lock, now)", "pass"),
@@ -36,9 +36,10 @@ def _fails(data: bytes) -> bool:
     return False
 
 
-@pytest.mark.parametrize("name", _MUTANTS)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name: str) -> None:
-    with rewritten([_MUTANTS[name]]):
+    with rewritten([MUTANTS[name]]):
         data = next(filter(_fails, (random.Random(seed).randbytes(2000) for seed in range(500))), None)
     assert data is not None
     locks.run(data)

@@ -21,6 +21,7 @@ def test_random_faults(number):
     run_seed(MIXED_SEEDS[number])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in MUTANTS if MUTANTS[name].scenario in MIXED_SCENARIOS])
 def test_a_mutant_is_caught(name):
     catch_mutant(name)

@@ -169,6 +169,7 @@ FIRST_SEEDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     checker, *edit = MUTANTS[name]

@@ -35,6 +35,7 @@ def test_a_seed_repeats():
     assert CommitSimulation(1, short=True).run() == CommitSimulation(1, short=True).run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     seed = recorded_seeds().get(name, 0)

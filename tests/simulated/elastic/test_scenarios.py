@@ -38,6 +38,7 @@ def test_a_seed_repeats():
     assert first == second
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     assert first_catch(MUTANTS[name], range(FIRST_SEEDS.get(name, 0), 40)) is not None

@@ -48,14 +48,11 @@ def test_a_violation_an_incomplete_search_or_a_changed_state_count_is_reported()
     assert problem_of(outcome, outcome.states) == outcome.violation != ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "harm_only"),
     [pytest.param(each, False, id=f"{each.name}-invariant") for each in MUTANTS]
-    + [
-        pytest.param(mutant, True, id=f"{mutant.name}-harm", marks=pytest.mark.slow)
-        for mutant in MUTANTS
-        if mutant.harm
-    ],
+    + [pytest.param(mutant, True, id=f"{mutant.name}-harm") for mutant in MUTANTS if mutant.harm],
 )
 def test_a_mutant_is_caught(mutant: Mutant, harm_only: bool, capsys: pytest.CaptureFixture[str]) -> None:
     """Each mutant breaks an invariant. With `harm_only`, the search must also find the harm that users would see."""

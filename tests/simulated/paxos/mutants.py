@@ -185,10 +185,14 @@ MUTANTS = {
 }
 
 
+def edits_of(mutant):
+    return [Edit(*mutant[start : start + 4]) for start in range(1, len(mutant), 4)]
+
+
 def first_catch(name, seeds):
     """Return the scenario, the seed and the violation that catch the mutant, or None."""
-    catch, *fields = MUTANTS[name]
-    with rewritten([Edit(*fields[start : start + 4]) for start in range(0, len(fields), 4)]):
+    catch = MUTANTS[name][0]
+    with rewritten(edits_of(MUTANTS[name])):
         for seed in [()] if catch in scenarios.SCENARIOS else zip(seeds):
             try:
                 catch(*seed)

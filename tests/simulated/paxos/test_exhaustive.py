@@ -94,16 +94,20 @@ def test_no_order_with_two_recoveries_mixes_outcomes():
     assert quorum_form() == (252_313, None)
 
 
-@pytest.mark.parametrize(
-    "edit",
-    [
-        Edit(roster, "is_majority", "> len(of)", "> 0"),
-        Edit(synod, "accept", "offered[fields.CELL_ACCEPTED] < cell[fields.CELL_PROMISED]", "False"),
-        Edit(rules, "choose", "promises.values())", "promises.values(), key=lambda one: one[1] == COMMIT)"),
-        Edit(rules, "may_precommit", "all(", "any("),
-    ],
-    ids=["no quorum", "promises are ignored", "any precommit commits", "one vote is enough"],
-)
+MUTANTS = {
+    "no quorum": Edit(roster, "is_majority", "> len(of)", "> 0"),
+    "promises are ignored": Edit(
+        synod, "accept", "offered[fields.CELL_ACCEPTED] < cell[fields.CELL_PROMISED]", "False"
+    ),
+    "any precommit commits": Edit(
+        rules, "choose", "promises.values())", "promises.values(), key=lambda one: one[1] == COMMIT)"
+    ),
+    "one vote is enough": Edit(rules, "may_precommit", "all(", "any("),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("edit", MUTANTS.values(), ids=MUTANTS)
 def test_a_mutant_mixes_outcomes(edit):
     with rewritten([edit]):
         # Two smaller scopes are enough to catch these mutants.

@@ -38,6 +38,7 @@ def test_scenario(scenario):
     scenario()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
     assert first_catch(name, range(FIRST_SEEDS.get(name, 0), 5000))

@@ -232,6 +232,7 @@ def test_scenario(run, listens):
         run(group)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("run", "edit"), MUTANTS)
 def test_a_mutant_is_caught(run, edit):
     with rewritten([edit]), Group() as group, pytest.raises(Violation):

@@ -30,6 +30,7 @@ def test_a_seed_repeats():
     assert first == second
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in MUTANTS if MUTANTS[name].scenario not in MIXED_SCENARIOS])
 def test_a_mutant_is_caught(name):
     catch_mutant(name)

@@ -232,6 +232,7 @@ MUTANTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_mutant_is_caught(name):
     scenarios, failure, edit = MUTANTS[name]

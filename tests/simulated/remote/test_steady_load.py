@@ -62,6 +62,7 @@ def test_writes_resume_under_steady_load(seed: int) -> None:
     run_one(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", MUTANTS.values(), ids=MUTANTS)
 def test_a_postponed_retry_is_caught(edit: Edit) -> None:
     with rewritten([edit]), pytest.raises(AssertionError, match="writes are stalled"):

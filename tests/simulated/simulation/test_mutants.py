@@ -31,6 +31,7 @@ _CAUGHT = caught.read()
 _SEARCH_SECONDS = 900.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_is_caught(mutant: Mutant) -> None:
     if catch := _CAUGHT.get(mutant.name):

@@ -89,6 +89,7 @@ class RealDisk:
         self.compared += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_is_caught(mutant: Mutant, capsys: pytest.CaptureFixture[str]) -> None:
     """`test_every_crash_point_recovers` runs the same workload without a mutant."""

@@ -250,6 +250,7 @@ def test_the_guarantees_hold(host, scenario):
     run(host, scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", MUTANTS)
 def test_every_rule_is_needed(host, rule):
     edit, scenario = MUTANTS[rule]

@@ -17,7 +17,7 @@ from support.safety import check_states
 from support.waiting import MAX_WAIT, until
 
 #: Detects failures quickly. On a busy machine this causes more elections and lost sessions, but never wrong
-#: answers.
+#: answers. Use it only if the test waits for a timeout.
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0, default_timeout=MAX_WAIT)
 #: No leader is deposed and no session lost because the machine is busy.
 STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
@@ -95,7 +95,7 @@ class Group:
     """Members a, b and c. Stopped members start again as new nodes, with their data if the group is durable."""
 
     def __init__(
-        self, directory: str, *, durable: bool = False, options: coord.Options = QUICK, **changes: Any
+        self, directory: str, *, durable: bool = False, options: coord.Options = STEADY, **changes: Any
     ) -> None:
         self._directory = directory
         self._durable = durable

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from cli.harness import QUICK, StartNode, error_line, output, parsed
+from cli.harness import STEADY, StartNode, error_line, output, parsed
 from support.waiting import until
 
 
@@ -25,7 +25,7 @@ class Hosts:
         self.nodes[name] = self._start_node(
             *("--name", name, "--bind", self.address(name), "-d", str(self.workdir / name), *more),
             COORD_PEERS=",".join(f"{peer}={self.address(peer)}" for peer in peers),
-            COORD_OPTIONS=QUICK,
+            COORD_OPTIONS=STEADY,
         )
 
     def at(self, name: str) -> list[str]:

@@ -69,7 +69,7 @@ def test_a_key_with_a_ttl_expires(at: tuple[str, str]) -> None:
     output("put", "ttl/there", "x", *at)
     watch = Process("watch", "ttl/", "-o", "json", "--timeout", "30", *at)
     watch.wait_for("ttl/there")
-    output("put", "ttl/k", "x", "--ttl", "0.3", *at)
+    output("put", "ttl/k", "x", "--ttl", "2.5", *at)
     watch.wait_for('"delete"')
     assert watch.end(signal.SIGINT) == 0
     assert "ttl" in error_line(2, "put", "ttl/k", "x", "--ttl", "0", *at)

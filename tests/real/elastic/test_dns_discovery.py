@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import QUICK, Process, run
+from cli.harness import STEADY, Process, run
 from coord._backends import discovery, dns_seeds
 from coord._backends.discovery import NAME_FILE, locate, with_name
 from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
@@ -274,7 +274,7 @@ def test_coord_node_keeps_its_generated_name_and_its_data(tmp_path: Path) -> Non
     seeds, names = f"dns+tcp://localhost:{port}", []
     flags = ("-d", directory, "--seeds", seeds, "--bind", f"tcp://127.0.0.1:{port}", "--key", key, "--expect", "1")
     for command, ending in ((("put", "k", "v"), signal.SIGKILL), (("get", "k", "--linearizable"), signal.SIGTERM)):
-        node = Process("node", *flags, COORD_VOTERS="3", COORD_OPTIONS=QUICK)
+        node = Process("node", *flags, COORD_VOTERS="3", COORD_OPTIONS=STEADY)
         try:
             names.append(node.wait_for(" runs: group coord, up to 3 voters").split()[0])
             until(lambda: run("leader", "-d", directory).returncode == 0, "a leader")

@@ -11,11 +11,10 @@ from typing import Any
 import pytest
 
 import coord
+from support.node_group import STEADY
 from support.ports import free_addresses
 
-QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=5.0, wal_segment_bytes=1 << 20)
-#: A busy machine causes no elections.
-STEADY = replace(QUICK, election_timeout=(5.0, 10.0), session_ttl=60.0)
+OPTIONS = replace(STEADY, wal_segment_bytes=1 << 20)
 
 
 class Nodes:
@@ -31,7 +30,7 @@ class Nodes:
             "bind": self.peers[name],
             "peers": self.peers,
             "data_dir": self.directory / name,
-            "options": QUICK,
+            "options": OPTIONS,
             "registry": None,
             **changes,
         }

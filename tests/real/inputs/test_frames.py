@@ -16,7 +16,7 @@ from coord._consensus.wire import frame as frames
 from coord._consensus.wire import peer_codec
 from coord._consensus.wire.version import NEWEST
 from coord.transports.address import parse_peer
-from inputs.conftest import STEADY, Nodes
+from inputs.conftest import Nodes
 from support.node_group import campaign_now
 from support.waiting import MAX_WAIT, until
 
@@ -26,7 +26,7 @@ GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0")
 @pytest.fixture
 def leader(nodes: Nodes) -> coord.Node:
     """The leader of a group of three that has written something."""
-    members = [nodes.make(name, options=STEADY).start() for name in "abc"]
+    members = [nodes.make(name).start() for name in "abc"]
     campaign_now(members[0])
     members[0].config.put("k", 1, timeout=MAX_WAIT)
     leaders: list[coord.Node] = until(lambda: [node for node in members if node.status().role == "leader"], "a leader")

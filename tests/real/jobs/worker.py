@@ -16,7 +16,7 @@ def record(kind: str, key: str) -> None:
     os.write(stream, f"{kind} {key} {os.getpid()}\n".encode())
 
 
-options = coord.Options(session_ttl=2.0, heartbeat=0.05, election_timeout=(0.3, 0.6), default_timeout=60.0)
+options = coord.Options(default_timeout=60.0)
 with coord.open(data_dir=directory, options=options, registry=None) as here:
 
     @here.once("job", key=lambda: here.config.get("period"))

@@ -11,7 +11,7 @@ import pytest
 
 import coord
 from other_systems.harness import must
-from support.node_group import QUICK
+from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 
 
@@ -42,7 +42,7 @@ def test_a_thread_may_release_what_another_acquired() -> None:
 
 
 def test_482_acquire_does_not_hang_on_a_closed_client() -> None:
-    node = coord.Node(options=QUICK, registry=None).start()
+    node = coord.Node(options=STEADY, registry=None).start()
     first = must(node.lock("x").acquire())
     problems: list[BaseException] = []
 

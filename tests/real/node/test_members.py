@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from support.node_group import QUICK, STEADY, Group, PartitionableNode, converged
+from support.node_group import STEADY, Group, PartitionableNode, converged
 from support.waiting import MAX_WAIT, until
 
 
@@ -218,7 +218,7 @@ def test_a_group_of_one_grows(directory: str) -> None:
         bind=address(directory, "a"),
         peers={"a": address(directory, "a")},
         data_dir=os.path.join(directory, "a.data"),
-        options=QUICK,
+        options=STEADY,
         registry=None,
     ) as first:
         first.config["k"] = 1
@@ -240,7 +240,7 @@ def test_a_group_of_one_grows(directory: str) -> None:
 
 
 def test_a_group_of_one_without_a_port_cannot_grow() -> None:
-    with coord.Node(options=QUICK, registry=None) as alone:
+    with coord.Node(options=STEADY, registry=None) as alone:
         with pytest.raises(coord.MembershipError, match="has no listen address"):
             alone.cluster.add("b", "tcp://127.0.0.1:1")
         alone.config["k"] = 1

@@ -12,7 +12,7 @@ from dataclasses import replace
 from threading import Barrier
 
 import coord
-from support.node_group import QUICK
+from support.node_group import STEADY
 from support.waiting import until
 
 
@@ -22,7 +22,7 @@ def say(what: str, found: object) -> None:
 
 def main(directory: str) -> None:
     # No pause of the machine ends a session, or a call.
-    options = replace(QUICK, session_ttl=300.0, default_timeout=60.0)
+    options = replace(STEADY, session_ttl=300.0, default_timeout=60.0)
     here = coord.open(data_dir=directory, options=options, registry=None, on_fork="attach")
     config, lock, election = here.config, here.lock("x"), here.election("boss", lock_delay=0.0)
     who = "parent"

@@ -289,7 +289,7 @@ def test_handles_that_stop_together_close_their_sessions(opened: Opener) -> None
 
 def test_a_machine_joins_an_existing_group(opened: Opener, directory: Path) -> None:
     addresses = {name: f"ipc://{directory}/{name}" for name in "ab"}
-    options = replace(SMALL, heartbeat=0.05, election_timeout=(0.3, 0.6))
+    options = replace(SMALL, heartbeat=0.05)
     first = opened("a", bind=addresses["a"], peers={"a": addresses["a"]}, options=options)
     first.config["x"] = 1
     joining = {"bind": addresses["b"], "peers": addresses, "data_dir": directory / "b.data", "join": True}

@@ -15,7 +15,7 @@ import pytest
 import coord
 from coord._platform.clock import clock
 from remote.group import ClientGroup, PartitionableClient
-from support.node_group import QUICK, await_renewal
+from support.node_group import QUICK, STEADY, await_renewal
 from support.waiting import MAX_WAIT, until
 
 NOWHERE = "tcp://127.0.0.1:9"
@@ -27,7 +27,7 @@ NOWHERE = "tcp://127.0.0.1:9"
 
 def test_connect_gives_a_client_that_is_attached(three: ClientGroup) -> None:
     three.leader()
-    with coord.connect(list(three.peers.values()), options=QUICK, name="worker-17") as client:
+    with coord.connect(list(three.peers.values()), options=STEADY, name="worker-17") as client:
         assert isinstance(client, coord.Client) and client.home in three.peers
         client.config["k"] = 1
         assert {node.config.get("k", linearizable=True) for node in three.nodes.values()} == {1}
@@ -55,7 +55,7 @@ def test_the_error_lists_the_addresses_if_no_member_responds() -> None:
 def test_another_groups_members_are_an_identity_error(three: ClientGroup) -> None:
     three.leader()
     with pytest.raises(coord.IdentityError, match="another") as caught:
-        coord.connect(list(three.peers.values()), group="other", options=QUICK, timeout=MAX_WAIT)
+        coord.connect(list(three.peers.values()), group="other", options=STEADY, timeout=MAX_WAIT)
     assert "'other'" in str(caught.value)
 
 

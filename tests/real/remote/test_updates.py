@@ -5,13 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 
 import coord
 from remote.group import ClientGroup
-from support.node_group import QUICK
 from support.waiting import until
 
 #: The lock at which updates of "count" queue.
@@ -46,7 +44,7 @@ def test_a_slow_updater_does_not_starve(three: ClientGroup) -> None:
 def test_a_partitioned_holder_of_the_update_lock_delays_others_only_briefly(
     make_clients: Callable[..., ClientGroup],
 ) -> None:
-    three = make_clients(options=replace(QUICK, session_ttl=60.0))
+    three = make_clients()
     client, silent = three.client(), three.client("silent")
     client.config["count"] = 0
     silent.lock(UPDATE_LOCK).acquire()

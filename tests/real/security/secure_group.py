@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import coord
 from coord._consensus.security.keys import generate
-from support.node_group import QUICK
+from support.node_group import STEADY
 from support.ports import free_port
 from support.waiting import until
-
-#: Nobody loses a session because the machine is busy.
-SETTLED = replace(QUICK, session_ttl=60.0)
 
 
 class SecureGroup:
@@ -50,7 +46,7 @@ class SecureGroup:
             group="locked",
             data_dir=self.directory / name,
             keys=self.keys(key or name),
-            options=SETTLED,
+            options=STEADY,
             registry=None,
         )
         return node.start()

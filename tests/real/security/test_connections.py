@@ -20,7 +20,7 @@ from coord._consensus.raft.messages import TimeoutNow
 from coord._consensus.security.keys import generate
 from coord._consensus.wire.peer_codec import encode
 from security.secure_group import SecureGroup
-from support.node_group import QUICK
+from support.node_group import STEADY
 from support.ports import free_port
 from support.tcp_proxy import TcpProxy
 from support.waiting import until
@@ -44,7 +44,7 @@ def test_members_and_clients_may_share_one_key(directory: Path, connect: Connect
     ports = [free_port(), free_port()]
     peers = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("ab", ports, strict=True)}
     nodes = [
-        coord.Node(name, bind=peers[name], peers=peers, keys=keys, options=QUICK, registry=None).start()
+        coord.Node(name, bind=peers[name], peers=peers, keys=keys, options=STEADY, registry=None).start()
         for name in peers
     ]
     try:
@@ -243,7 +243,7 @@ def test_processes_of_a_host_share_a_member_with_keys(locked: SecureGroup) -> No
         "peers": locked.peers,
         "group": "locked",
         "keys": locked.keys("c"),
-        "options": QUICK,
+        "options": STEADY,
         "registry": None,
     }
     with coord.open("c", **arguments) as first, coord.open("c", **arguments) as second:
@@ -271,7 +271,7 @@ def test_traffic_is_encrypted_only_with_keys(directory: Path, connect: Connect, 
     keys = coord.Keys.load(directory / "group.key") if with_keys else None
     address = f"tcp://127.0.0.1:{free_port()}"
     with (
-        coord.Node("a", bind=address, peers={"a": address}, keys=keys, options=QUICK, registry=None),
+        coord.Node("a", bind=address, peers={"a": address}, keys=keys, options=STEADY, registry=None),
         eavesdropper(address) as (tapped, captured),
     ):
         client = connect([tapped], keys=keys)

@@ -9,7 +9,8 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.client_messages import ATTACHED, OPEN, OVER, Attach, AttachResponse, Renew, Renewed
 from coord._consensus.wire.frame import sender_name
-from security.secure_group import SETTLED, SecureGroup
+from security.secure_group import SecureGroup
+from support.node_group import STEADY
 from support.raw_client import RawClient
 from support.waiting import MAX_WAIT, until
 
@@ -31,7 +32,7 @@ def raw(group, key):
 
 
 def worker(group, member, key="worker"):
-    return coord.connect(group.peers[member], group="locked", name="worker-1", keys=group.keys(key), options=SETTLED)
+    return coord.connect(group.peers[member], group="locked", name="worker-1", keys=group.keys(key), options=STEADY)
 
 
 @contextmanager

@@ -105,7 +105,7 @@ def test_the_version_rises_only_after_the_last_old_worker(
 
 def test_a_member_with_an_old_worker_follows_a_group_that_has_upgraded(directory: Path) -> None:
     peers = dict(zip("abc", free_addresses(), strict=False))
-    options = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), default_timeout=60.0)
+    options = coord.Options(heartbeat=0.05, default_timeout=60.0)
 
     def open_member(name: str) -> coord.Client:
         settings: dict[str, Any] = {"bind": peers[name], "peers": peers, "options": options, "registry": None}

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import depth, leaks, logged_errors, skips, windows
+from support import depth, durations, leaks, logged_errors, skips, windows
 from support.checkout import TESTS
 from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
@@ -67,6 +67,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips)
     config.pluginmanager.register(windows)
     leaks.register(config)
+    durations.register(config)
 
 
 def pytest_unconfigure() -> None:

@@ -270,7 +270,7 @@ class PostgresServer(Server):
         databases = pytest.importorskip("transactions.databases")
         if databases.INITDB is None:
             pytest.skip(databases.MISSING)
-        port = self.enter_context(databases.Postgres()).port
+        port = self.enter_context(databases.Postgres(template=databases.template())).port
         if self.entry.backend == "pgbouncer":
             pooler = pytest.importorskip("transactions.pgbouncer")
             if pooler.PGBOUNCER is None:

@@ -47,7 +47,10 @@ class Project:
 
     def python(self, *arguments, code=0, **variables):
         """Run Python in the project, check its exit code, and return its output."""
-        variables = environment(**{"DJANGO_SETTINGS_MODULE": "settings", "PYTHONDONTWRITEBYTECODE": "1", **variables})
+        # Python would miss an edit of the project that keeps a file's size and happens within the same second.
+        for compiled in self.directory.rglob("*.pyc"):
+            compiled.unlink()
+        variables = environment(**{"DJANGO_SETTINGS_MODULE": "settings", **variables})
         done = subprocess.run(
             [sys.executable, *arguments],
             cwd=self.directory,

@@ -149,7 +149,7 @@ def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
     (tmp_path / "data").mkdir()
-    with databases.Postgres() as server:
+    with databases.Postgres(template=databases.template()) as server:
         brief = ["--rounds", "1", "--seconds", "0.1", "--postgresql", databases.dsn(server.port)]
         run = subprocess.run(
             [sys.executable, "-m", "benchmarks.one_host", *brief],

@@ -25,7 +25,7 @@ from serving.events import events
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 from transactions import databases
-from transactions.conftest import postgres_template  # noqa: F401
+from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 BOTH, OPEN, PLUGIN, NEITHER = ("open", "from_env"), ("open",), ("from_env",), ()
 
@@ -230,8 +230,10 @@ def prepare(name, rule, directory, stack, request):
     if name == "waitress":
         variables["STOP_ON_SIGTERM"] = "1"
     if "django" in name:
-        postgres = stack.enter_context(databases.Postgres(template=request.getfixturevalue("postgres_template")))
-        variables |= {"DJANGO_SETTINGS_MODULE": "serving.project.settings", "POSTGRES_PORT": str(postgres.port)}
+        server = request.getfixturevalue("postgres")
+        for database in databases.NAMES:  # each row runs its own migrations
+            server.ask("DROP OWNED BY app", database)
+        variables |= {"DJANGO_SETTINGS_MODULE": "serving.project.settings", "POSTGRES_PORT": str(server.port)}
         if rule == "open" or name in (*ASYNC, "django-celery"):  # otherwise wsgi.py migrates
             run("-m", "django", "migrate", DATA=str(directory / "data"), **variables)
         if name == "django-wsgi":

@@ -30,7 +30,7 @@ def _local_hashes() -> list[str]:
 
 def _hashes_from(python: str, hash_seed: str, *path: str) -> list[str]:
     search = search_path(*path)
-    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search, "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search}
     result = subprocess.run(
         [python, "-c", _PROGRAM], env=environment, capture_output=True, text=True, check=False, timeout=110
     )

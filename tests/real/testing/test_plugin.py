@@ -27,11 +27,10 @@ PLUGIN = ("-p", "coord.testing.plugin")
 
 def run(directory: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[int, str]:
     """Run pytest in `directory`, and return its exit code and output. Warnings and unknown markers are errors."""
-    # Loading every installed plugin is slow, and matters only where a test is about plugin discovery. Those tests
-    # may write bytecode, so that pytest rewrites the assertions of coord and of the other plugins only once.
+    # Loading every installed plugin is slow, and matters only where a test is about plugin discovery.
     variables = {}
     if PLUGIN[1] in arguments and not path:
-        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": "1"}
+        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     done = subprocess.run(
         [sys.executable, "-W", "error", "-m", "pytest", "--strict-markers", "-p", "no:cacheprovider", *arguments],
         capture_output=True,

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import secrets
-import signal
 from contextlib import ExitStack, closing
 from functools import partial
 
 import pytest
 
 import coord
-from support.waiting import MAX_WAIT
 from transactions import databases
 from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from transactions.standby import Standby
@@ -23,11 +21,7 @@ POSTGRESQL_CASES = ["psycopg", "psycopg2", "psycopg-marker", pytest.param("psyco
 def postgres_template():
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
-    with databases.Postgres() as server:
-        # A clean shutdown, because a new group delays its first grant on a server that has recovered from a crash.
-        server._process.send_signal(signal.SIGINT)
-        server._process.wait(MAX_WAIT)
-        yield server
+    return databases.template()
 
 
 @pytest.fixture(scope="module")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import shutil
 import signal
@@ -9,6 +10,7 @@ import sqlite3
 import subprocess
 import tempfile
 from contextlib import closing, suppress
+from functools import cache
 from pathlib import Path
 
 import psycopg
@@ -151,6 +153,17 @@ class Postgres:
             with suppress(ProcessLookupError):
                 os.kill(child, signal.SIGKILL)
         self._process.wait(MAX_WAIT)
+
+
+@cache
+def template():
+    """Return a stopped server to copy. It is created once for each process, because `initdb` takes seconds."""
+    server = Postgres().__enter__()
+    # A clean shutdown, because a new group delays its first grant on a server that has recovered from a crash.
+    server.stop(signal.SIGINT)
+    owner = os.getpid()
+    atexit.register(lambda: os.getpid() == owner and server.__exit__())
+    return server
 
 
 class DefaultPostgres(Postgres):

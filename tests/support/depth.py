@@ -11,18 +11,15 @@ from support.checkout import TESTS
 from support.windows import IS_WINDOWS
 
 #: The files and directories of the README's command. They must not need root, a server, a second Python, or a module
-#: beyond those of `[testenv]` in tox.ini. Together they should take about five minutes on two cores.
+#: beyond those of `[testenv]` in tox.ini. Together they should take less than five minutes on two cores.
 QUICK = [
     TESTS / name
     for name in (
         "pure",
         "simulated/api",
-        "simulated/member",
-        "simulated/other_systems",
         "simulated/remote",
         "simulated/scheduling",
         "simulated/simulation/test_scenarios.py",
-        "simulated/simulation/test_simulation.py",
         "simulated/testing",
         "real/aio/test_lock_blocks.py",
         "real/cli/test_everyday.py",
@@ -54,8 +51,10 @@ NEWEST = [
         "postgres/test_forks.py",
     )
 ]
+#: The files that have tests with the marker `oldest`.
+OLDEST = [TESTS / "real/serving/test_servers.py", TESTS / "real/serving/test_start_and_stop.py"]
 #: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
-COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": [TESTS / "real/serving"], "alone": [TESTS / "real/campaigns"]}
+COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": OLDEST, "alone": [TESTS / "real/campaigns"]}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -63,7 +62,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
-    if missing := [str(path) for path in QUICK + NEWEST if not path.exists()]:
+    if missing := [str(path) for path in QUICK + NEWEST + OLDEST if not path.exists()]:
         raise pytest.UsageError(f"These tests do not exist: {missing}. Update {__file__}.")
 
 
@@ -97,6 +96,8 @@ def _is_listed(path: Path, depth: str) -> bool:
 def _has_quick_entry_point(item: pytest.Item) -> bool:
     if item.path.name == "test_everyday.py":
         return item.originalname == "test_table" and item.callspec.params["deployment"] == "embedded"
+    if item.path.parent.name == "scheduling" and "deploy" in item.fixturenames:
+        return item.callspec.params["deploy"] == "clients"
     if item.path.parent.name != "conformance" or "entry" not in item.fixturenames:
         return True
     return item.callspec.params["entry"].name in QUICK_ENTRY_POINTS

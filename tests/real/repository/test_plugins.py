@@ -59,6 +59,6 @@ def collected(*options: str) -> list[str]:
 def test_each_test_has_exactly_one_depth():
     quick, rest = collected("--depth=quick"), collected("--depth=rest")
     assert sorted(quick + rest) == sorted(collected())
-    for part in ("tests/pure/", "test_failover.py", "on=worker"):
+    for part in ("tests/pure/", "test_failover.py", "on=from_env"):
         assert any(part in test for test in quick) and not any(part in test for test in rest)
     assert any("on=etcd" in test for test in rest)

@@ -16,13 +16,10 @@ from exhaustive.rules import differ_at
 from exhaustive.scope import Scope
 from exhaustive.search import ORDERS, Outcome, Search
 from exhaustive.trace import Trace
+from support.slow import slow
 
-_SLOW_SCOPES = ("two leaders, one after the other, and no old messages", "two messages in one iteration")
 
-
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.slow) if name in _SLOW_SCOPES else name for name in SMALL]
-)
+@pytest.mark.parametrize("name", ["slow disks", *slow(*(name for name in SMALL if name != "slow disks"))])
 def test_a_small_scope_has_no_violation(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     scope, states = SMALL[name]
     outcome = Search(scope).run()
@@ -32,6 +29,7 @@ def test_a_small_scope_has_no_violation(name: str, capsys: pytest.CaptureFixture
     assert not problem, f"{problem}\n{_trace_text(scope, outcome)}"
 
 
+@pytest.mark.slow
 def test_an_old_leader_and_a_new_one_answer_no_stale_read() -> None:
     """A complete search takes too long. Bugs in read confirmation show within the first hundred states."""
     outcome = Search(TWO_LEAD).run(max_states=5_000)

@@ -114,6 +114,7 @@ def test_a_mutant_mixes_outcomes(edit):
         assert quorum_form(ballots=BALLOTS[:2])[1] or quorum_form(phase=YES, precommit=COMMIT)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "left", [lambda cell: (cell[0], *synod.EMPTY[1:]), lambda cell: (cell[1], *cell[1:])], ids=["precommit", "promise"]
 )

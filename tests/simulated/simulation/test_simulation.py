@@ -76,6 +76,11 @@ def test_a_group_stays_safe_and_recovers(seed: int) -> None:
     case.with_change("chaos", min(_CHAOS_SECONDS, case.knobs().chaos)).run()
 
 
+@pytest.mark.parametrize("seed", _EVENTFUL)
+def test_an_eventful_seed(seed: int) -> None:
+    Case(seed).run()
+
+
 #: Seeds that have failed, by what has to hold in each.
 _REGRESSION_SEEDS = {
     "a change that was lost keeps nobody from replacing a member": 6000030,
@@ -94,6 +99,7 @@ def test_a_seed_that_once_failed(seed: int) -> None:
     Case(seed).with_change("revoke_every", NEVER).run()  # revocations would change the history that failed
 
 
+@pytest.mark.slow
 def test_the_simulations_cover_rare_events() -> None:
     totals = Totals()
     for seeds in (_EVENTFUL, *(range(first, first + _MORE) for first in range(1, _MOST, _MORE))):

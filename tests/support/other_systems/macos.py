@@ -9,7 +9,9 @@ import resource
 import sys
 from pathlib import Path
 
-_DEFAULT = ["-n", "3", "tests/real/conformance", "tests/real/platform"]
+#: The entry points that depend most on the system, and the smoke tests of all others.
+_SELECTED = "platform or from_env or fork or helper or smoke"
+_DEFAULT = ["-n", "2", "-k", _SELECTED, "tests/real/conformance", "tests/real/platform"]
 
 
 def main():

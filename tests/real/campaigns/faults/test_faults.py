@@ -17,15 +17,11 @@ from campaigns.faults.harness import QUICK, Harness
 from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
-#: Kills, disk errors and power cuts run by default. The `deployed` campaign covers partitions and pauses.
-DEFAULT = "series: processes and disks"
-SCENARIOS = [
-    pytest.param(one, id=one.name, marks=() if ALL or one.name == DEFAULT else pytest.mark.slow)
-    for one in scenarios(quick=not ALL)
-]
+
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("one", SCENARIOS)
+@pytest.mark.parametrize("one", scenarios(quick=not ALL), ids=lambda one: one.name)
 def test_fault(one: Scenario, tmp_path: Path) -> None:
     if not network_for(one.network):
         pytest.skip("platform: network namespaces are not permitted here")

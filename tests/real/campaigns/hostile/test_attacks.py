@@ -43,10 +43,9 @@ def test_every_attack_has_an_expected_rejection_reason() -> None:
     assert {**UNKNOWN_PEERS, **CLIENTS}.keys() == ATTACKS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.alone
-@pytest.mark.parametrize(
-    "attacks", [UNKNOWN_PEERS, pytest.param(CLIENTS, marks=pytest.mark.slow)], ids=["unknown peers", "clients"]
-)
+@pytest.mark.parametrize("attacks", [UNKNOWN_PEERS, CLIENTS], ids=["unknown peers", "clients"])
 def test_a_group_under_attack(attacked_group: AttackedGroup, attacks: dict[str, str]) -> None:
     leader = attacked_group.leader()
     outcome = attacked_group.attacked(attacks, SECONDS, 0.0, attacks.values())

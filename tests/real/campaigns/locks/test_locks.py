@@ -22,6 +22,7 @@ FULL = os.environ.get("COORD_FAULTS") == "all"
 NOISE_SECONDS = 30.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("campaign", campaigns(FULL), ids=lambda campaign: campaign.name)
 def test_campaign(campaign: Campaign, tmp_path: Path) -> None:
     row = run(campaign, tmp_path)
@@ -36,6 +37,7 @@ def test_campaign(campaign: Campaign, tmp_path: Path) -> None:
         assert row.checked["stopped"], "no holder was stopped while it was at work"
 
 
+@pytest.mark.slow
 def test_a_stale_write_to_an_unguarded_file_is_detected(tmp_path: Path) -> None:
     """A paused holder writes after it resumes. Without a guard, the checker must report its stale token."""
     with pytest.raises(AssertionError, match=r"write \d+ has token \d+ after \d+"):

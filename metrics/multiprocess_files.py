@@ -60,7 +60,12 @@ class NodeFiles:
         """Open the file for one of `COUNTER_TYPES`."""
         if self._ends_with_process:
             (directory() / f"{self._id}.alive").touch()
-        return _open(_path(kind, self._id))
+        path = _path(kind, self._id)
+        if not path.exists():
+            # `_open` would create the file before its header, and older versions of the collector fail on such a file.
+            with _replacement(path):
+                pass
+        return _open(path)
 
     def set_gauges(self, gauges: Mapping[str, float]) -> None:
         """Replace all gauges, and postpone their expiry."""

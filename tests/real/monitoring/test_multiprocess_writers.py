@@ -9,6 +9,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 from prometheus_client.multiprocess import MultiProcessCollector
 
+from coord.metrics.multiprocess_files import NodeFiles
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 
@@ -27,6 +28,19 @@ def counted_holds(tmp_path):
         return registry.get_sample_value("coord_named_lock_hold_seconds_count", labels)
 
     return run
+
+
+def test_a_scrape_never_finds_a_counter_file_without_its_header(tmp_path, monkeypatch):
+    def checked_open(*arguments):
+        file = open(*arguments)  # noqa: SIM115
+        sizes.extend(path.stat().st_size for path in tmp_path.glob("*.db"))
+        return file
+
+    sizes = []
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    monkeypatch.setattr("prometheus_client.mmap_dict.open", checked_open, raising=False)
+    with NodeFiles("coord", "a").counters("counter"):
+        assert sizes and all(sizes)
 
 
 def test_a_helper_with_a_port_and_its_worker_do_not_both_write(counted_holds):

@@ -67,6 +67,7 @@ login_retry = pytest.mark.xfail(
         pytest.param(start_postgres, None, id="postgres"),
         pytest.param(start_postgres, {}, id="pgbouncer", marks=login_retry),
         pytest.param(start_postgres, {"pool_mode": "transaction"}, id="pgbouncer-transaction", marks=login_retry),
+        pytest.param(start_postgres, {"server_login_retry": 1}, id="pgbouncer-as-the-guide-advises"),
         pytest.param(start_etcd, 1, id="etcd"),
         pytest.param(start_etcd, 3, id="etcd-cluster"),
     ],

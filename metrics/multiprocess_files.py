@@ -63,8 +63,7 @@ class NodeFiles:
         path = _path(kind, self._id)
         if not path.exists():
             # `_open` would create the file before its header, and older versions of the collector fail on such a file.
-            with _replacement(path):
-                pass
+            _make_empty(path)
         return _open(path)
 
     def set_gauges(self, gauges: Mapping[str, float]) -> None:
@@ -95,8 +94,7 @@ def remove_expired() -> None:
             if now - marker.stat().st_mtime > _RETENTION_SECONDS:
                 for kind in COUNTER_TYPES:
                     # Leave an empty file, because a concurrent scrape fails if a counter file disappears.
-                    with _replacement(_path(kind, marker.stem)):
-                        pass
+                    _make_empty(_path(kind, marker.stem))
                 marker.unlink()
 
 
@@ -114,6 +112,12 @@ def _keys_in(path: Path) -> set[str]:
     with suppress(FileNotFoundError), _open(path, read_only=True) as file:
         return {key for key, *_ in file.read_all_values()}
     return set()
+
+
+def _make_empty(path: Path) -> None:
+    """Atomically put a file without any series at `path`."""
+    with _replacement(path):
+        pass
 
 
 @contextmanager

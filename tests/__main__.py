@@ -15,7 +15,7 @@ COMMANDS = {
     "conformance": "the public API on every entry point, with a matrix of the results",
     "macos": "tests without the facilities that macOS lacks",
     "wine": "tests on a Windows Python under Wine",
-    "new-seeds": "every random simulation with new seeds, as before a release",
+    "new-seeds": "the random simulations below with new seeds, as before a release",
     "simulation": "whole groups in virtual time, under every fault, seed after seed",
     "mutants": "known bugs, injected one at a time, and how soon the simulation catches each",
     "commits": "two-phase commits in virtual time, with coordinators that die anywhere",

@@ -17,15 +17,14 @@ QUICK = [
     for name in (
         "pure",
         "simulated/api",
-        "simulated/remote",
-        "simulated/scheduling",
+        "simulated/scheduling/test_rules.py",
+        "simulated/scheduling/test_takeovers.py",
         "simulated/simulation/test_scenarios.py",
         "simulated/testing",
         "real/aio/test_lock_blocks.py",
         "real/cli/test_everyday.py",
         "real/cli/test_one_node.py",
         "real/conformance",
-        "real/opening/test_fork.py",
         "real/processes/test_failover.py",
         "real/repository/test_readme.py",
         "real/security/test_connections.py",
@@ -96,8 +95,6 @@ def _is_listed(path: Path, depth: str) -> bool:
 def _has_quick_entry_point(item: pytest.Item) -> bool:
     if item.path.name == "test_everyday.py":
         return item.originalname == "test_table" and item.callspec.params["deployment"] == "embedded"
-    if item.path.parent.name == "scheduling" and "deploy" in item.fixturenames:
-        return item.callspec.params["deploy"] == "clients"
     if item.path.parent.name != "conformance" or "entry" not in item.fixturenames:
         return True
     return item.callspec.params["entry"].name in QUICK_ENTRY_POINTS

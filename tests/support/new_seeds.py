@@ -1,4 +1,4 @@
-"""Runs every random simulation with new seeds. The tests use fixed seeds, so they cannot find a new history."""
+"""Runs the simulations' commands with new seeds. The tests use fixed seeds, so they cannot find a new history."""
 
 import argparse
 import random

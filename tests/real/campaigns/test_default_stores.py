@@ -4,6 +4,7 @@ Other tests tune these servers for speed, which can hide a fault that every user
 """
 
 import signal
+import subprocess
 import threading
 import time
 from contextlib import ExitStack, suppress
@@ -29,6 +30,8 @@ def start_postgres(stack, pooler):
     """Return the server's address, and a function that restarts it. `pooler` has PgBouncer's settings, or is None."""
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
+    if "--icu-locale" not in subprocess.check_output([databases.INITDB, "--help"], text=True):
+        pytest.skip("needs PostgreSQL 15 or later")
     server = stack.enter_context(databases.DefaultPostgres())
     port = server.port
     if pooler is not None:

@@ -37,7 +37,8 @@ class Servers(ExitStack):
 
         if databases.INITDB is None:
             pytest.skip(databases.MISSING)
-        return f"postgresql://app@127.0.0.1:{self.enter_context(databases.Postgres(template=databases.template())).port}/one"
+        server = self.enter_context(databases.Postgres(template=databases.template()))
+        return f"postgresql://app@127.0.0.1:{server.port}/one"
 
 
 class Group:

@@ -399,7 +399,7 @@ def test_a_new_group_of_three(workdir: Path, start_node: StartNode) -> None:
         old.nodes[name].end(9)
     holder.end()
 
-    new = Trio(workdir, start_node, QUICK, data="new")
+    new = Trio(workdir, start_node, data="new")
     rows = [
         parsed("snapshot", "restore", saved, "-d", new.path(name), "--name", name, "--peers", new.peers)
         for name in ("a", "b", "c")

@@ -33,7 +33,7 @@ from support.waiting import MAX_WAIT, until
 
 SEEDS = DnsSeeds("orders.test", 7400)
 CONFIG = MemberConfig(seeds=str(SEEDS), voters=3)
-FAST = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0))
+FAST = coord.Options(heartbeat=0.05)
 
 
 class NameServer:

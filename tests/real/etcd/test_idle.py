@@ -18,8 +18,8 @@ from support.node_group import QUICK
 from support.pages import output
 from support.waiting import MAX_WAIT, until
 
-#: Renews an idle session every 0.2 s. etcd rounds the lease up, which leaves room for a busy machine.
-SHORT = replace(QUICK, heartbeat=0.02, election_timeout=(0.1, 0.2), session_ttl=0.6)
+#: Renews an idle session every second, for tests that wait for renewals.
+SHORT = replace(QUICK, session_ttl=3.0)
 
 
 def is_idle(client):

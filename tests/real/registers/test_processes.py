@@ -13,7 +13,7 @@ from coord._consensus.paxos import commit_protocol
 from registers.harness import group_in
 from support.checkout import ROOT
 from support.waiting import MAX_WAIT, until
-from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read
+from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read, template
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(2, marks=pytest.mark.slow)])
@@ -41,7 +41,7 @@ def test_each_increment_happens_once_while_members_fail(tmp_path, rounds):
 def cluster(tmp_path_factory):
     if INITDB is None:
         pytest.skip(MISSING)
-    with Postgres() as postgres, group_in(tmp_path_factory.mktemp("3pc"), forked=True) as group:
+    with Postgres(template=template()) as postgres, group_in(tmp_path_factory.mktemp("3pc"), forked=True) as group:
         for name, database in zip("abc", ("one", "two", "two"), strict=True):
             group[name].call("offer", port=postgres.port, database=database)
         group["a"].call("transact", key="first")

@@ -1,4 +1,4 @@
-"""The servers that other tests tune, with their default settings. `test_start_and_stop` tunes only uWSGI."""
+"""The servers that other tests tune, with their default settings."""
 
 import shlex
 import signal
@@ -9,7 +9,7 @@ import pytest
 
 from frameworks.server import Server
 from serving.events import events
-from serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles
+from serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until
 
@@ -51,6 +51,10 @@ def test_the_work_finishes_after_sigterm(name, directory, request):
 
     with started(name, directory, request) as server:
         workers = await_workers(server, SETUPS[name])
+        (directory / "inspecting").unlink()  # so that no task waits
+        send_tasks(name, server, {}, None)
+        until(lambda: len(events(server, "task")) == {"celery": 4, "rq": 2}.get(name, 0), "the tasks finish")
+        assert set(serving(server)) == workers
         during_a_run(server, terminate)
         server.process.wait(LONG_WAIT)
         assert pids(server, "began", "held") <= workers

@@ -105,7 +105,7 @@ def test_the_futures_of_a_killed_node_complete(group: Group) -> None:
 
 
 def test_a_disk_with_a_sync_thread_and_snapshots() -> None:
-    options = replace(QUICK, fsync="thread", snapshot_entries=10)
+    options = replace(QUICK, election_timeout=(1.5, 3.0), session_ttl=60.0, fsync="thread", snapshot_entries=10)
     with Group(options=options) as group:
         for number in range(100):
             group["a"].config[f"k{number % 5}"] = number

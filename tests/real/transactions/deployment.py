@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 
-from transactions.databases import Postgres
+from transactions.databases import Postgres, template
 from transactions.pgbouncer import PgBouncer
 from transactions.proxy import Proxy
 from transactions.standby import Standby
@@ -17,7 +17,7 @@ class Deployment(ExitStack):
         super().__init__()
         self._replicated, self.standby = replicated, None
         with ExitStack() as stack:
-            self.primary = Postgres().__enter__()
+            self.primary = Postgres(template=template()).__enter__()
             stack.callback(self._remove_servers)
             self.port = self.primary.port
             if replicated:

@@ -1,7 +1,7 @@
 """Schedules in virtual time.
 
-`preference` checks on random groups that faulty workers cost no run, and `takeovers` that kills of the member do not.
-The others run at full length: the README's example, an interval of 1 s, or a daily and a monthly job.
+`preference` checks on random groups that faulty workers cost no run. `takeovers` checks the same for kills of the
+member. The others run at full length: the README's example, an interval of 1 s, or a daily and a monthly job.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ class ClientDeployment(Deployment):
         self._simulation = self._runtime.simulation
         self._member_of = {worker: members[number % len(members)] for number, worker in enumerate(self.names)}
         #: The worker that runs each member that is up.
-        self.hosts = {member: member for member in members}
+        self.worker_of = {member: member for member in members}
         #: The newest process of each worker.
         self._processes = {}
         #: The worker of every process so far, by the process's name.
@@ -63,9 +63,9 @@ class ClientDeployment(Deployment):
         process = self._processes[worker]
         process.dead = True
         member = self._member_of[worker]
-        if self.hosts.get(member) == worker:
+        if self.worker_of.get(member) == worker:
             self.kill_member(member)
-        elif member in self.hosts:
+        elif member in self.worker_of:
             self._report_deaths(member)
         if process.is_current:
             process.sleep(None)
@@ -81,12 +81,12 @@ class ClientDeployment(Deployment):
 
     def pause(self, worker):
         self._simulation.pause(self._processes[worker].name, DAY)
-        if worker in self.hosts.values():
+        if worker in self.worker_of.values():
             super().pause(self._member_of[worker])
 
     def resume(self, worker):
         self._simulation.resume(self._processes[worker].name)
-        if worker in self.hosts.values():
+        if worker in self.worker_of.values():
             super().resume(self._member_of[worker])
 
     def isolate(self, worker):
@@ -105,15 +105,15 @@ class ClientDeployment(Deployment):
 
     def kill_member(self, member):
         """Kill only the member, as if it ran in a helper process."""
-        del self.hosts[member]
+        del self.worker_of[member]
         self.group.kill(member)
         self._report_connection(DOWN, member)
 
     def take_over(self, worker):
         """Start the member of the worker's host in that worker, unless it is up."""
         member = self._member_of[worker]
-        if member not in self.hosts:
-            self.hosts[member] = worker
+        if member not in self.worker_of:
+            self.worker_of[member] = worker
             super().start(member)
             self._report_deaths(member)
             self._report_connection(UP, member)
@@ -137,5 +137,5 @@ class ClientDeployment(Deployment):
         return self._advance(condition, seconds, what)
 
 
-#: What the workers are.
+#: The class of the deployment for each kind of worker.
 DEPLOYMENTS = {"members": Deployment, "clients": ClientDeployment}

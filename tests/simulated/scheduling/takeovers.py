@@ -8,6 +8,7 @@ Either the member dies alone, as in a helper process, or its worker dies with it
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 from itertools import pairwise
@@ -53,7 +54,7 @@ class Takeovers:
 
     def _kill_member(self, site):
         member = self._rng.choice(site.group.names)
-        victim = self._rng.choice([None, site.hosts[member]])
+        victim = self._rng.choice([None, site.worker_of[member]])
         for index, run in enumerate(site.runs):
             is_open = run.ended is None or site.now - run.ended < _RECORD_SECONDS
             if is_open and index not in self._interrupted:
@@ -75,6 +76,7 @@ class Takeovers:
         finished = sorted({run.due for run in runs if run.ended})
         assert finished == dues, f"only the runs at {[due - NOON for due in finished]} s finished. {self}"
         for index, (run, following) in enumerate(pairwise(runs)):
-            assert (run.ended or self._interrupted[index]) <= following.began, f"{run} overlaps {following}. {self}"
+            ended = run.ended or self._interrupted.get(index, math.inf)
+            assert ended <= following.began, f"{run} overlaps {following}. {self}"
             may_repeat = index in self._interrupted and run.due == following.due
             assert run.due < following.due or may_repeat, f"{following} repeats {run}. {self}"

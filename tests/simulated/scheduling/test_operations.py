@@ -24,7 +24,7 @@ from scheduling.test_rules import fail, seconds
 
 
 def store(site):
-    return CoordinatorStore(caller_of(site.group.leader()))
+    return CoordinatorStore(caller_of(site[site.group.leader().name]))
 
 
 def attempts(site):
@@ -266,7 +266,8 @@ class _Faults:
             self.cancels = False
             with suppress(coord.CoordError):
                 self.fault()
-                operations.cancel(CoordinatorStore(caller_of(self.rng.choice(self.group.running))), "job", "operator")
+                operator = self.site[self.rng.choice(self.site.names)]
+                operations.cancel(CoordinatorStore(caller_of(operator)), "job", "operator")
                 self.cancelled.append(hold)
                 with self.group.leader().lock("once:job", timeout=60, fenced=True):
                     self.overlaps += [hold] * hold.held()

@@ -12,7 +12,7 @@ def test_one_worker_lists_each_schedule_up_to_a_limit(deploy, caplog, monkeypatc
     caplog.set_level("INFO", "coord.jobs")
     monkeypatch.setattr(startup_log, "_LISTED_MAX", 3)
     with deploy(NOON + 1) as site:
-        for node in (site.group.leader(), *site.group.followers()):
+        for node in site.running().values():
             for number in range(6):
                 node.schedule(f"listed{number}", "0 2 * * *", tz="Asia/Tokyo")(lambda: None)
         site.group.run(10)

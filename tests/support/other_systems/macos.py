@@ -9,8 +9,8 @@ import resource
 import sys
 from pathlib import Path
 
-#: The entry points that depend most on the system, and the smoke tests of all others.
-_SELECTED = "platform or from_env or fork or helper or smoke"
+#: The README's entry point, the tests that depend most on the system, and the smoke tests of all other entry points.
+_SELECTED = "from_env or platform or fork or test_lock_interrupts or test_asyncio or smoke"
 _DEFAULT = ["-n", "2", "-k", _SELECTED, "tests/real/conformance", "tests/real/platform"]
 
 

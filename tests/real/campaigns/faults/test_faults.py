@@ -17,17 +17,22 @@ from campaigns.faults.harness import QUICK, Harness
 from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
+#: Kills, disk errors and power cuts run by default. The `deployed` campaign covers partitions and pauses.
+DEFAULT = "series: processes and disks"
+SCENARIOS = [
+    pytest.param(one, id=one.name, marks=() if ALL or one.name == DEFAULT else pytest.mark.slow)
+    for one in scenarios(quick=not ALL)
+]
 
-pytestmark = pytest.mark.slow
 
-
-@pytest.mark.parametrize("one", scenarios(quick=not ALL), ids=lambda one: one.name)
+@pytest.mark.parametrize("one", SCENARIOS)
 def test_fault(one: Scenario, tmp_path: Path) -> None:
     if not network_for(one.network):
         pytest.skip("platform: network namespaces are not permitted here")
     print_row(HEAD, run(one, tmp_path).cells())
 
 
+@pytest.mark.slow
 def test_stale_linearizable_reads_are_detected(tmp_path: Path) -> None:
     """The mutant answers linearizable reads from its own replica. Both checkers must catch it."""
     with Harness(tmp_path, "proxies", **QUICK) as harness:

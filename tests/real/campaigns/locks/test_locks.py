@@ -1,4 +1,4 @@
-"""Locks on real processes under real faults: a short campaign, or all campaigns with COORD_FAULTS=all.
+"""Locks on real processes under real faults. `-m slow` runs a short campaign, or all with COORD_FAULTS=all.
 
 `python tests locks` runs them all and checks the exact time bounds. These tests add a margin for a busy machine.
 """

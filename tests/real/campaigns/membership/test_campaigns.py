@@ -18,9 +18,11 @@ FULL = os.environ.get("COORD_FAULTS") == "all"
 CAMPAIGNS = [one for one in (*rolling.CAMPAIGNS, *midway.CAMPAIGNS) if one.quick or FULL]
 #: A test may take no longer.
 CROWD_SECONDS = 60.0
+#: By default, `tests/real/node/test_members.py` and the simulation cover membership changes.
+slow_unless_full = (lambda test: test) if FULL else pytest.mark.slow
 
 
-@pytest.mark.slow
+@slow_unless_full
 @pytest.mark.parametrize("one", CAMPAIGNS, ids=lambda one: one.name)
 def test_campaign(one: Campaign, tmp_path: Path) -> None:
     row = run(one, tmp_path)
@@ -28,7 +30,7 @@ def test_campaign(one: Campaign, tmp_path: Path) -> None:
     assert row.checked["changes"] and row.checked["end"], f"something was not looked at: {row.checked}"
 
 
-@pytest.mark.slow
+@slow_unless_full
 def test_misuse(tmp_path: Path) -> None:
     assert misuse.misuse_all(tmp_path, FULL)
 
@@ -37,7 +39,7 @@ def test_a_second_bootstrap_at_the_same_addresses_is_another_group(tmp_path: Pat
     assert misuse.found_again(tmp_path)
 
 
-@pytest.mark.slow
+@slow_unless_full
 @pytest.mark.parametrize(
     "one", [one for one in CROWDS if one.quick or (FULL and one.seconds <= CROWD_SECONDS)], ids=lambda one: one.name
 )

@@ -112,7 +112,7 @@ def test_the_fixtures(tmp_path: Path) -> None:
     write(tmp_path, PASSING)
     code, text = run(tmp_path, *PLUGIN)
     assert (code, "5 passed" in text) == (0, True), text
-    assert [path.name for path in tmp_path.iterdir()] == ["test_it.py"]
+    assert [path.name for path in tmp_path.iterdir() if path.name != "__pycache__"] == ["test_it.py"]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from coord.cli.database import no_group, open_database
 from coord.cli.output import print_json, printable
 
 #: The file format needs a member.
-_MEMBER = "postgresql"
+MEMBER = "postgresql"
 
 
 def capture(settings: Settings) -> tuple[BackupMetadata, StateCapture]:
@@ -34,11 +34,11 @@ def capture(settings: Settings) -> tuple[BackupMetadata, StateCapture]:
     saved = BackupMetadata(
         group=settings.group,
         cluster_id=f"{fingerprint(settings.group, ()):016x}{state.group_number:016x}",
-        member=_MEMBER,
+        member=MEMBER,
         index=cut.index,
         term=TERM,
         time=cut.time,
-        membership=replace(membership_of({_MEMBER: ""}), protocol=state.machine.protocol),
+        membership=replace(membership_of({MEMBER: ""}), protocol=state.machine.protocol),
         membership_index=cut.index,
         size=0,
         sha256=b"",

@@ -28,6 +28,7 @@ from coord._backends.backup.survey import replay, survey
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._backends.control.state_export import FORMAT_VERSION, BackupMetadata
+from coord._backends.member_config import ALONE
 from coord._backends.settings import Settings
 from coord._consensus.machine.state_snapshot import DamagedState, MachineState, read_state
 from coord._consensus.raft.membership import read_membership
@@ -111,8 +112,9 @@ def _add_restore(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "restore",
         help="create a new group from a backup, in data directories or in PostgreSQL",
-        description="Create the data directory for one member of a new group that starts from the backup. Run this "
-        "once for each member, on its machine, with a copy of the same file and the same --peers. Then start all "
+        description="Create the data directory for one member of a new group that starts from the backup. For a "
+        "group on one machine, --data-dir is enough. Otherwise, run this once for each member, on its machine, "
+        "with a copy of the same file and the same --peers. Then start all "
         "members. The old group's sessions are ended, which releases their locks and deletes their ephemeral keys. "
         "Fencing tokens and revisions continue above those of the old group, and its members are rejected. For "
         "PostgreSQL, run it once with --endpoints, before any process uses the group there.",
@@ -434,22 +436,28 @@ def restore(args: argparse.Namespace) -> int:
             )
         saved, state = read_file(args.file)
         return database_backup.restore(args, settings, saved, state)
-    if None in (args.data_dir, args.name, args.peers):
-        raise CommandError("Pass --data-dir, --name and --peers for a member, or --endpoints for PostgreSQL.", USAGE)
+    if args.data_dir is None or (args.peers is not None and args.name is None):
+        raise CommandError(
+            "Pass --data-dir for one machine, --data-dir, --name and --peers for one of several members, or "
+            "--endpoints for PostgreSQL.",
+            USAGE,
+        )
     if args.attempt is not None and not 1 <= args.attempt <= ATTEMPTS_MAX:
         raise CommandError(f"--attempt must be between 1 and {ATTEMPTS_MAX}, got {args.attempt}", USAGE)
-    peers = peer_list.find(args.peers, field="--peers")
+    listed = None if args.peers is None else peer_list.find(args.peers, field="--peers")
     saved, state = read_file(args.file)
+    peers = listed or _only_member(saved, args.name)
+    args.name = next(iter(peers)) if args.name is None else args.name
     with locked(args.file, required=args.attempt is None):
         group = saved.group if args.group is None else args.group
         # This node is never started: it only checks the settings, as the member itself will.
-        Node(args.name, bind=peers.get(args.name), peers=peers, group=group, registry=None, insecure=True)
+        Node(args.name, bind=(listed or {}).get(args.name), peers=listed, group=group, registry=None, insecure=True)
         key = {"snapshot": saved.digest, "group": group, "peers": dict(sorted(peers.items()))}
         history = RestoreHistory.read(f"{args.file}{HISTORY_SUFFIX}", key, required=args.attempt is None)
         attempt = history.attempt_for(args.name) if args.attempt is None else args.attempt
         restored = plan_restore(saved.digest, state, saved.term, saved.membership.protocol, group, peers, attempt)
         restored.epoch = max(restored.epoch, history.least_epoch(attempt))
-        restored.make(args.data_dir, args.name, fingerprint(group, peers or [args.name]))
+        restored.make(args.data_dir, args.name, fingerprint(group, peers))
         history.add(attempt, args.name, restored.epoch, required=args.attempt is None)
     if args.output == "json":
         print_json({"data_dir": args.data_dir, "name": args.name, "attempt": attempt, **restored.row()})
@@ -458,8 +466,24 @@ def restore(args: argparse.Namespace) -> int:
         f"restored {printable(args.data_dir)} as member {args.name} of a new group {printable(group)}, with the "
         f"state at entry {saved.index}"
     )
-    print(f"attempt {attempt}: restore all members with the same attempt number, file and --peers")
+    if listed:
+        print(f"attempt {attempt}: restore all members with the same attempt number, file and --peers")
     print(f"revisions continue above {restored.meta.index}, and tokens start at epoch {restored.epoch} or later")
     if not restored.has_unique_ids:
         print(_SHARED_IDS)
     return OK
+
+
+def _only_member(saved: BackupMetadata, name: str | None) -> dict[str, str]:
+    """Return the members for a restore without --peers."""
+    members = saved.membership.members
+    if len(members) > 1:
+        # Repeating the command on each machine would create several groups, each of which runs every job.
+        raise CommandError(
+            f"The backup is of a group with {len(members)} members. Nothing was restored. Pass --name and --peers.",
+            USAGE,
+        )
+    [(stored, member)] = members.items()
+    if stored == database_backup.MEMBER and not member.address:
+        stored = ALONE
+    return {stored if name is None else name: member.address}

@@ -38,12 +38,16 @@ class GateNotice:
         log = _log.warning if self._has_warned else _log.info
         log("Lock %r cannot be granted yet. %s", lock, self.text(now))
 
+    def remaining(self, now: float) -> float:
+        """Return the seconds for which lock grants are known to be delayed. Any thread may call this method."""
+        return max(0.0, self._opens_at - now)
+
     def text(self, now: float) -> str:
         """Return a message that explains why lock grants are delayed, or "" if they are not known to be delayed.
 
         Any thread may call this method.
         """
-        if (seconds := self._opens_at - now) <= 0:
+        if not (seconds := self.remaining(now)):
             return ""
         return (
             f"The group grants no locks for about {math.ceil(seconds)} s more, until any earlier holder's lease has "

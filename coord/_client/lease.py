@@ -34,7 +34,17 @@ _FRESH = 0.75
 class Lease:
     """The lease of one session. Only the loop thread modifies the lease, but any thread may read it."""
 
-    __slots__ = ("_grace", "_grace_starts_at", "_jeopardy", "_length", "confirmed_at", "ended", "late", "session")
+    __slots__ = (
+        "_grace",
+        "_grace_starts_at",
+        "_jeopardy",
+        "_length",
+        "confirmed_at",
+        "ended",
+        "is_abandoned",
+        "late",
+        "session",
+    )
 
     def __init__(self, session: int, options: Options) -> None:
         self.session = session
@@ -44,6 +54,8 @@ class Lease:
         self._grace_starts_at = float("inf")
         #: The reason why the lease ended permanently, or "" if it has not ended.
         self.ended = ""
+        #: This process gave up the session, because a failure of the store left its state unknown.
+        self.is_abandoned = False
         #: The loop's thread ran late, so its knowledge may be old: JEOPARDY until the next acknowledgement.
         self.late = False
         self._length = options.lease
@@ -68,6 +80,10 @@ class Lease:
 
     def is_valid(self, now: float) -> bool:
         return not self.ended and now < self.confirmed_at + self._length
+
+    def was_interrupted(self, now: float) -> bool:
+        """Return whether an outage or a pause explains why the lease has just become invalid."""
+        return self.is_abandoned or now >= self.confirmed_at + self._length
 
     def lapsed(self, now: float) -> bool:
         """Return whether both the lease and the grace period have passed without an acknowledged renewal."""

@@ -78,6 +78,9 @@ _DEFERRED_MAX = 96
 class Loop:
     """The event loop that drives a transport and an engine. Other threads submit work through queues."""
 
+    #: False in virtual time, where an executor's task blocks the caller that is advancing the time.
+    has_threads = True
+
     def __init__(
         self,
         name: str,

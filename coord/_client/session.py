@@ -94,6 +94,9 @@ class OwnSession:
         self.beat_by = float("inf")
         self._reported_state = SUSPENDED
         self.outage = Outage()
+        #: When this process last had a valid lease again after an interruption; infinity until then. None if its leases
+        #: have never been interrupted.
+        self.recovered_at: float | None = None
         #: Ephemeral keys have been written, so the end of a session affects the application even without a lock.
         self.has_keys = False
         #: Called as fn(lease, state) when the state has changed.
@@ -340,10 +343,19 @@ class OwnSession:
     def _report_state(self, lease: Lease, state: str) -> None:
         if state != self._reported_state:
             self._log_change(lease, state)
+            self._track_interruptions(lease, state)
             self._reported_state = state
             self._context.requests.lease_state(state)
             for watcher in list(self.watchers):
                 watcher(lease, state)
+
+    def _track_interruptions(self, lease: Lease, state: str) -> None:
+        now = self._context.now
+        if state in (VALID, JEOPARDY):
+            if self.recovered_at is not None:
+                self.recovered_at = min(self.recovered_at, now)
+        elif self._reported_state in (VALID, JEOPARDY) and lease.was_interrupted(now):
+            self.recovered_at = float("inf")
 
     def _log_change(self, lease: Lease, state: str) -> None:
         if lease.confirmed_at == float("-inf"):

@@ -67,6 +67,10 @@ class Decorated:
         else:
             _warn_of_template(name, declared, decorator)
 
+    def takes(self, parameter: str) -> bool:
+        """Return whether the function declares the injected `parameter`."""
+        return parameter in self._injected
+
     def prepare(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> str:
         """Check the arguments of a call, and return the lock or job name for that call. The name is not validated.
 

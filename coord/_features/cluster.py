@@ -7,6 +7,7 @@ them out.
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from datetime import timedelta
 
 from coord._client.view import ConsensusView
@@ -15,7 +16,8 @@ from coord._consensus.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLA
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.status import LeaderChange, Member
 from coord._features.config_map import ConfigMap
-from coord.errors import ConfigurationError
+from coord._features.jobs.records import ENDED_SECONDS, ended_paths
+from coord.errors import ConfigurationError, CoordError
 from coord.transports.address import parse_peer
 
 #: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.
@@ -24,7 +26,19 @@ _ENDING_SECONDS = 1200.0
 
 def end_session(caller: Caller, session: int, timeout: float | timedelta | None) -> None:
     """Implement `Cluster.end_session`. The `coord` command also uses it on PostgreSQL, which has no `cluster`."""
-    ConfigMap(caller).put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=timeout)
+    timeout = caller.await_start(timeout)
+    loop = caller.running_loop()
+    deadline = caller.deadline(loop, timeout)
+    config = ConfigMap(caller)
+
+    def seconds_left() -> float:
+        return max(0.0, deadline - loop.clock())
+
+    with suppress(CoordError):  # ending the session needs fewer permissions, and no room in the config map
+        locks = [lock for row in caller.view.sessions(seconds_left() / 2) if row.id == session for lock in row.locks]
+        for path in ended_paths(locks):
+            config.put(path, True, ttl=ENDED_SECONDS, timeout=seconds_left() / 2)
+    config.put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=seconds_left())
 
 
 class Cluster:

@@ -24,7 +24,7 @@ from coord._features.config_map import ConfigMap
 from coord._features.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
-from coord._features.jobs.once import JobDecorator
+from coord._features.jobs.once import NO_KEY, JobDecorator
 from coord._features.lock import Lock
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
@@ -447,7 +447,8 @@ class Coordinator:
         self,
         name: str | Callable[..., str],
         *,
-        key: str | Callable[[], str | None],
+        key: str | Callable[[], str | None] = NO_KEY,
+        lock_per_key: bool = False,
         on_busy: Literal["skip", "wait"] = "skip",
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
@@ -470,8 +471,12 @@ class Coordinator:
         name: the job's name, or a function of the call's arguments that returns it. A string is never formatted.
         key: the period key, such as "2026-12-20", or a function that returns it. The function may return None to skip
             the call. A period key has 1 to 200 bytes in UTF-8, and must not be reused after a different key.
-        on_busy: what to do while another worker runs the job: "skip" the call, or "wait" up to `timeout` seconds (-1
-            waits forever).
+        lock_per_key: give each key its own lock, so that different keys run in parallel. Use it if the keys are
+            identifiers, as in `charge(key=order_id)`. The decorator then needs no `key`, which is otherwise required.
+        on_busy: what to do while another worker runs the job, or the same key with `lock_per_key`: "skip" or "wait".
+        timeout: the longest wait for the lock, in seconds; -1 waits forever. Even with "skip", a call waits for the
+            delay after a reboot or a restart of PostgreSQL, and a call with `lock_per_key` waits for a worker that is
+            running another key without that option.
         attempts: the maximum number of starts per period, including those of workers that died. None means no limit.
         retry: seconds to wait after a failed run before the job may start again. The caller gets the exception.
         keep: seconds for which the records of explicit keys and of the last 1,000 periods are kept. The current
@@ -482,14 +487,16 @@ class Coordinator:
         fenced: the job's writes are protected by `hold.token`, so its lock needs no lock-delay. See `lock`.
 
         Raises TypeError if the function or `key` is a coroutine or generator function, or returns an awaitable or a
-        generator. A call raises LockLost if this process was paused or partitioned for longer than its lease. The
-        function has then run, but another worker will run it again. Unavailable, QuotaExceeded and similar errors
-        raised before the function is called mean that the job did not start.
+        generator. If an outage ends the lease during a run, the call waits up to 20 times `session_ttl` to record its
+        success. It raises LockLost if that fails, if the run was cancelled or repeated, or if the function may have
+        noticed the loss, as through `hold`. The function has then run, but may run again. Unavailable, QuotaExceeded
+        and similar errors raised before the function is called mean that the job did not start.
         """
         return jobs.once(
             self._caller,
             name,
             key=key,
+            lock_per_key=lock_per_key,
             on_busy=on_busy,
             timeout=timeout,
             attempts=attempts,

@@ -11,10 +11,11 @@ from collections.abc import Generator
 from contextlib import closing
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import Protocol
 
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.calls.steps import Steps, WaitStep
-from coord._features.hold import Hold, why_not_held
+from coord._features.hold import LOSS_OBSERVERS, Hold, lost_event, report_loss, why_not_held
 from coord._platform.clock import clock
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import Waiter
@@ -27,36 +28,54 @@ class NotStarted(Exception):
     """A hook was not started, because its term or lease ended while it waited for a wrapper or the event loop."""
 
 
+class JobHolds(Protocol):
+    """The holds of a job's run, which may replace its hold after an outage."""
+
+    @property
+    def hold(self) -> Hold: ...
+    def notice_loss(self) -> None: ...
+
+
 @dataclass(slots=True, eq=False)
 class _Work:
     #: None after the function has ended. Tasks and threads that it started may keep a copy of its context.
     hold: Hold | None
-    is_job: bool
+    job: JobHolds | None
     pid: int
+
+    def notice_loss(self) -> None:
+        if (job := self.job) is not None:
+            job.notice_loss()
 
 
 _enclosing: ContextVar[tuple[_Work, ...]] = ContextVar("coord.held_work", default=())
 
 
 @contextmanager_with_backstop
-def working_under(hold: Hold, *, is_job: bool = False) -> Generator[None, None, None]:
+def working_under(hold: Hold, *, job: JobHolds | None = None) -> Generator[None, None, None]:
     """Make the block's lock waits raise the error of `hold` when it is lost.
 
-    is_job: also reject acquisitions that start after the loss. Other functions may need a lock for their cleanup.
+    job: also reject acquisitions that start after the loss. Other functions may need a lock for their cleanup.
     """
-    work = _Work(hold, is_job, os.getpid())
+    work = _Work(hold, job, os.getpid())
     is_cancelled = False
     try:
-        _enclosing.set((*_enclosing.get(), work))
+        _set_enclosing((*_enclosing.get(), work))
         yield
     except BaseException:
-        is_cancelled = hold.lost.is_set()
+        is_cancelled = lost_event(hold).is_set()
         raise
     finally:
         # Not `reset`, which fails if the garbage collector ends a coroutine in another context.
-        _enclosing.set(tuple(other for other in _enclosing.get() if other is not work))
+        _set_enclosing(tuple(other for other in _enclosing.get() if other is not work))
         if not is_cancelled:  # a cancelled task leaves its call of `asyncio.to_thread` running
             work.hold = None
+            work.job = None
+
+
+def _set_enclosing(enclosing: tuple[_Work, ...]) -> None:
+    _enclosing.set(enclosing)
+    LOSS_OBSERVERS.set(tuple(work.notice_loss for work in enclosing))
 
 
 def is_inside_work() -> bool:
@@ -69,12 +88,12 @@ def guarded(caller: Caller, steps: Steps) -> Steps:
     if not (enclosing := _enclosing.get()):
         return steps
     holds = [
-        hold
+        hold if (job := work.job) is None else job.hold
         for work in enclosing
         if (hold := work.hold) is not None
         and caller_of(hold) is caller
         and work.pid == os.getpid()
-        and (work.is_job or not hold.lost.is_set())
+        and (work.job is not None or not lost_event(hold).is_set())
     ]
     return _run_checked(holds, steps) if holds else steps
 
@@ -108,5 +127,6 @@ def _wait(holds: list[Hold], waiter: Waiter, deadline: float) -> bool:
 
 def _check(holds: list[Hold]) -> None:
     for hold in holds:
-        if hold.lost.is_set():
+        if lost_event(hold).is_set():
+            report_loss()
             raise why_not_held(hold)

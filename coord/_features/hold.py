@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
@@ -61,6 +62,9 @@ _LOSS_MESSAGES = {
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
 
+#: The functions to call when code in this context may find out that the lease of any hold has run out.
+LOSS_OBSERVERS: ContextVar[tuple[Callable[[], None], ...]] = ContextVar("coord.loss_observers", default=())
+
 
 class Hold:
     """A held lock, as returned by `acquire`. It is thread-safe, and a `with` statement releases it on exit.
@@ -100,8 +104,17 @@ class Hold:
         self._end: dict[str, list[str]] = {}
         self._reason = ""
         self._callbacks: deque[Callable[[str], object]] = deque()
-        #: Set when the hold is lost. A normal release does not set it.
-        self.lost: threading.Event = loop.event()
+        self._lost: threading.Event = loop.event()
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set when the hold is lost. A normal release does not set it."""
+        report_loss()  # the caller may act on the event at any later time
+        return self._lost
+
+    @lost.setter
+    def lost(self, event: threading.Event) -> None:
+        self._lost = event
 
     @property
     def name(self) -> str:
@@ -141,6 +154,8 @@ class Hold:
         """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
         lease, now = self._request.lease, self._loop.clock()
         is_valid = not self._end and lease is not None and lease.is_valid(now) and now < self._request.until
+        if not is_valid and lease is not None and not lease.is_valid(now):
+            report_loss()
         return is_valid and os.getpid() == self._pid
 
     def remaining(self) -> float:
@@ -221,6 +236,7 @@ class Hold:
         Returns `fn`. Raises TypeError for a coroutine or generator function.
         """
         check_sync(fn, "on_lost")
+        report_loss()
         self._callbacks.append(fn)
         if self._ended == LOST:
             self._call_back()
@@ -334,7 +350,7 @@ class Hold:
         log = _log.info if reason in ("closed", "stopped") else _log.warning
         arguments = self._loop.name, self._kind, self.name, _LOSS_MESSAGES.get(reason, reason)
         log("%s: lost %s %r: %s", *arguments, lock=self.name, token=request.token, reason=reason)
-        self.lost.set()
+        self._lost.set()
         self._call_back()
 
     def _call_back(self) -> None:
@@ -387,6 +403,17 @@ class Hold:
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Helpers for the modules that acquire and release holds.
+
+
+def report_loss() -> None:
+    """Call the `LOSS_OBSERVERS`."""
+    for observer in LOSS_OBSERVERS.get():
+        observer()
+
+
+def lost_event(hold: Hold) -> threading.Event:
+    """Return `hold.lost` for coord's own use, which does not let a job's function notice a loss."""
+    return hold._lost
 
 
 def request_of(hold: Hold) -> LockRequest:
@@ -489,7 +516,7 @@ def lapse(hold: Hold, reason: str) -> None:
 def retire(hold: Hold) -> None:
     """Mark `hold` as ended just before its lock is released."""
     hold._mark_ended(RELEASED)
-    hold.lost.set()
+    hold._lost.set()
 
 
 def check_granted(hold: Hold) -> None:

@@ -14,9 +14,18 @@ from typing import Protocol
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.config_store import ConfigStore, unpack
+from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_state import JobHolder, StoredRun, job_state, latest_run, read_run, recent_runs
+from coord._consensus.wire.job_state import (
+    JobHolder,
+    StoredRun,
+    holders_by_job,
+    job_state,
+    latest_run,
+    read_run,
+    recent_runs,
+)
 from coord._consensus.wire.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
 from coord._consensus.wire.owner_names import shown
 from coord.errors import UnstorableValue
@@ -106,14 +115,18 @@ def job_summaries(replica: JobMember, now: float) -> list[JobSummary]:
 
 def job_holders(replica: JobMember) -> dict[str, JobHolder]:
     now = replica.group_time()
-    return {
-        lock.name.removeprefix(LOCK): JobHolder(
-            shown(hold.owner), hold.session, hold.token, max(0, now - hold.granted_at) / NANOSECONDS, hold.granted
-        )
+    return holders_by_job(
+        (lock.name.removeprefix(LOCK), job_holder(hold, now))
         for lock in list(replica.machine.locks.records())
         if lock.name.startswith(LOCK)
         for hold in list(lock.holders.values())
-    }
+    )
+
+
+def job_holder(hold: HoldRecord, now: int) -> JobHolder:
+    """Describe a hold of a job's lock at the cluster time `now`."""
+    held = max(0, now - hold.granted_at) / NANOSECONDS
+    return JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
 
 
 def _has_changed(run: StoredRun, store: ConfigStore) -> bool:

@@ -14,7 +14,7 @@ from types import FrameType
 
 from coord._features.blocks import in_tasks
 from coord._features.calls.caller import Caller
-from coord._features.hold import Hold, end_of, give_up
+from coord._features.hold import Hold, end_of, give_up, lost_event
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 
@@ -46,7 +46,7 @@ class AsyncLockBlock:
 
     def open(self, hold: Hold) -> None:
         """Start the block, once the lock is held."""
-        self.hold, self.interruption = hold, Interruption(hold.lost)
+        self.hold, self.interruption = hold, Interruption(lost_event(hold))
         self._is_opened = self._is_interruptible = True
         self._siblings.append(self)
 

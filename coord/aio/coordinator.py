@@ -354,6 +354,7 @@ class Coordinator:
         name: str | Callable[..., str],
         *,
         key: str | Callable[[], Any] = "",
+        lock_per_key: bool = False,
         on_busy: Literal["skip", "wait"] = "skip",
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
@@ -365,7 +366,8 @@ class Coordinator:
     ) -> AsyncJobDecorator:
         """Decorate a coroutine function as a job that runs once per period, in the caller's task.
 
-        `key` is required, and may be a coroutine function. `await job.run(...)` returns the `JobRun`.
+        `key` is required without `lock_per_key`, and may be a coroutine function.
+        `await job.run(...)` returns the `JobRun`.
 
         Cancelling a call cancels the function, records the run as failed and releases the lock. If the lock is lost,
         the function is cancelled and the call raises LockLost.
@@ -374,6 +376,7 @@ class Coordinator:
             self._bridge,
             name,
             key=key,
+            lock_per_key=lock_per_key,
             on_busy=on_busy,
             timeout=timeout,
             attempts=attempts,

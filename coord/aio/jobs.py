@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
 from coord._features.held_work import is_inside_work, working_under
+from coord._features.hold import lost_event
+from coord._features.jobs.admission import Acquire, Admission, Sleep
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
@@ -220,10 +222,11 @@ async def _run(
     arguments: tuple[Any, ...],
     keywords: dict[str, Any],
 ) -> JobRun:
-    name, explicit = function.prepare(arguments, keywords), key is not None
+    name = job.prepare(function, key, arguments, keywords)
+    explicit = key is not None
     if key is None:
         key = await _current_key(bridge, job.key) if callable(job.key) else job.key
-    run = None if key is None else job.new_run(name, key, explicit)
+    run = None if key is None else job.new_run(function, name, key, explicit)
     if run is None or await bridge.query(run.is_done):
         return job.report(run)
     report = await execute(bridge, job, run, partial(function.call_async, arguments, keywords, key=run.key))
@@ -235,16 +238,13 @@ async def _run(
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
     """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
     task = weakref.ref(this_task())
-    run.check_not_inside(task, job.timeout)
-    lock = job.lock(run)
+    run.check_not_inside(task, job.waits, job.timeout)
     try:
-        hold = await acquire(bridge, lock, True, job.timeout)
-        if hold is None and not job.waits and (grace := await bridge.query(run.grace)):
-            hold = await acquire(bridge, lock, True, grace)
-        if hold is None:
-            run.check_gate()
+        await _admit(bridge, job, run.admission)
+        if not run.admission.holds:
             return job.report(run)
-        run.enter(hold, task)
+        run.enter(task)
+        hold = run.holds.first
         try:
             result = await _await_function(run, hold, call) if await bridge.query(run.begin) else None
         except GeneratorExit:
@@ -258,9 +258,29 @@ async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Ca
     except (asyncio.CancelledError, GeneratorExit):
         raise  # `finish` may still need the hold
     except BaseException:
-        run.clean_up(lock)
+        run.clean_up()
         raise
     return job.report(run, result)
+
+
+async def _admit(bridge: Bridge, job: JobSettings, admission: Admission) -> None:
+    """Perform the steps of `admission` in the current task."""
+    steps = admission.steps(job.waits, job.timeout)
+    result: object = None
+    try:
+        while True:
+            step = steps.send(result)
+            if isinstance(step, Acquire):
+                result = await acquire(bridge, step.lock, True, step.timeout)
+            elif isinstance(step, Sleep):
+                await asyncio.sleep(step.seconds)
+            else:
+                result = await bridge.query(step)
+    except StopIteration:
+        return
+    except BaseException:
+        admission.abandon()
+        raise
 
 
 async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
@@ -270,13 +290,13 @@ async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
 
 async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Awaitable[Any]]) -> Any:
     """Await the job's function. If the hold is lost, cancel the function and raise LockLost."""
-    interruption = Interruption(hold.lost)
+    interruption = Interruption(lost_event(hold))
     _executing[run] = weakref.ref(this_task())
     try:
-        hold.check()  # a cancellation would take effect only at the function's first `await`
+        run.holds.check()  # a cancellation would take effect only at the function's first `await`
         work = call(hold=hold)
         run.coroutine = weakref.ref(work)
-        with working_under(hold, is_job=True):
+        with run.holds.cancellable(), working_under(hold, job=run.holds):
             result = await work
     except BaseException as error:
         if interruption.end(error):

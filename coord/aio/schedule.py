@@ -18,8 +18,9 @@ from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._features.callables import Decorated
-from coord._features.jobs.definition import Schedule, check_flag
-from coord._features.jobs.records import JobRun
+from coord._features.hold import lost_event
+from coord._features.jobs.definition import Schedule
+from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.schedule import INJECTED, declare
 from coord._platform.callbacks import check_result
 from coord._platform.event_loops import schedule_on_loop
@@ -86,7 +87,8 @@ class _AsyncSchedule(Schedule):
             exits: list[SystemExit] = []
             run.coroutine = weakref.ref(coroutine := _catch_exit(awaitable, exits))
             try:
-                block_on(coroutine, self._callbacks.event_loop, "schedule", hold.lost)
+                with run.holds.cancellable():
+                    block_on(coroutine, self._callbacks.event_loop, "schedule", lost_event(hold))
             except CancelledError:
                 hold.check()
                 raise

@@ -72,12 +72,13 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--timeout", type=seconds, default=math.inf, metavar="DURATION", help="how long to wait; default: forever"
     )
-    add(
+    parser = add(
         "cancel",
         _cancel,
         "end the run in progress",
         "The run counts as failed, and is retried unless the job is paused.",
     )
+    parser.add_argument("--run", metavar="KEY", help="the key of the run, if the job runs several in parallel")
     add("remove", _remove, "delete the schedule, records and pause of a job that is no longer in the code")
 
 
@@ -115,7 +116,7 @@ def _ls(store: JobStore, args: argparse.Namespace) -> int:
 
 
 def _show(store: JobStore, args: argparse.Namespace) -> int:
-    job = find_job(store, args.name)
+    job = find_job(store, args.name, whole=args.output == "json")
     return _report(args, job_output.as_json(args.name, job), *job_output.job_lines(args.name, job))
 
 
@@ -148,7 +149,7 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
 
 
 def _cancel(store: JobStore, args: argparse.Namespace) -> int:
-    worker, key = operations.cancel(store, args.name, _operator())
+    worker, key = operations.cancel(store, args.name, _operator(), args.run)
     return _report(
         args,
         {"name": args.name, "key": key, "worker": worker},

@@ -11,7 +11,7 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
-from coord._consensus.wire.job_state import JobHolder
+from coord._consensus.wire.job_state import JobHolder, holders_by_job
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.revocation import CANNOT_REVOKE
 from coord._features.jobs.records import LOCK, timestamp
@@ -88,6 +88,11 @@ class ControlStore:
             found = [client.call("get", ANSWER_SECONDS, key=key, linearizable=False) for key in keys]
         return [Entry(**fields) for fields in found if fields is not None]
 
+    def recent_records(self, prefix: str) -> Iterable[Entry]:
+        if self.supports("recent_records"):
+            return [Entry(*fields) for fields in self._list("recent_records", prefix)]
+        return self.entries(prefix)
+
     def delete(self, path: str, revision: int | None = None) -> None:
         self._call("delete", key=path, revision=revision)
 
@@ -110,19 +115,12 @@ class ControlStore:
         return self.holders(name).get(name)
 
     def holders(self, prefix: str = "") -> dict[str, JobHolder]:
-        return {
-            lock["name"].removeprefix(LOCK): JobHolder(
-                one["owner"],
-                int(one["session"], 16),
-                one["token"],
-                one["held_s"],
-                # Releases up to 0.4.0 omit the revision. It is the low bits of the tokens that they grant.
-                one.get("revision", one["token"] % (1 << EPOCH_SHIFT)),
-            )
+        return holders_by_job(
+            (lock["name"].removeprefix(LOCK), _holder(one))
             for page in self._list("locks", LOCK + prefix)
             for lock in page
             for one in lock["holders"]
-        }
+        )
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         if not self.supports("revoke"):
@@ -146,3 +144,9 @@ class ControlStore:
     def _list(self, operation: str, prefix: str) -> list[Any]:
         with self._connect() as client:
             return list(client.stream(operation, reply_timeout=LIST_SECONDS, prefix=prefix))
+
+
+def _holder(listed: dict[str, Any]) -> JobHolder:
+    # Releases up to 0.4.0 omit the revision. It is the low bits of the tokens that they grant.
+    revision = listed.get("revision", listed["token"] % (1 << EPOCH_SHIFT))
+    return JobHolder(listed["owner"], int(listed["session"], 16), listed["token"], listed["held_s"], revision)

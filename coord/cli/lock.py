@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import math
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
+from coord._features.jobs.records import ENDED_SECONDS, ended_paths
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.init import fork_if_pid_1
@@ -102,6 +103,9 @@ def release(args: argparse.Namespace) -> int:
 def _revoke_all(args: argparse.Namespace, client: ControlClient, holders: list[dict[str, Any]]) -> None:
     if "revoke" not in client.call("status").get("operations", ()):
         raise CommandError("--keep-session needs a member that is newer than coord 0.2.0. Nothing was changed.")
+    for path in ended_paths([args.name]):
+        with suppress(CommandError):  # the revocation needs fewer permissions
+            client.call("put", args.timeout, key=path, value=True, revision=None, ttl=ENDED_SECONDS)
     for holder in holders:
         client.call("revoke", args.timeout, name=args.name, session=holder["session"], token=holder["token"])
     if args.output == "json":

@@ -15,6 +15,7 @@ from coord._consensus.storage import liveness
 from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
+from coord._features.jobs.admission import waits_after_restart
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
@@ -49,6 +50,7 @@ def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> Contro
         with ExitStack() as on_error:
             on_error.callback(connection.close)
             _await_dead_holder(connection.node, path, LOCK + period.name)
+            _await_restart(connection.node, LOCK + period.name)
             on_error.pop_all()
     return connection
 
@@ -111,6 +113,14 @@ def _await_dead_holder(worker: Coordinator, path: str, lock: str) -> None:
         blocked = facts.delays_left(shared=False) or any(_is_dead(path, hold.owner) for hold in facts.holders)
         if not blocked and not is_recovering(worker):
             return
+        time.sleep(_POLL_SECONDS)
+
+
+def _await_restart(worker: Coordinator, lock: str) -> None:
+    """Wait while a reboot delays all grants, even if the application's workers are running the member."""
+    caller = caller_of(worker)
+    deadline = clock() + _EXPIRY_SECONDS
+    while not caller.view.lock(lock).ready and waits_after_restart(caller) and clock() < deadline:
         time.sleep(_POLL_SECONDS)
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.wire.job_state import JobHolder, job_state
-from coord._consensus.wire.job_summary import JobSummary
+from coord._consensus.wire.job_summary import JobSummary, key_lock
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.timetable import SCHEDULES, period_key
 from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
@@ -20,7 +20,7 @@ from coord.cli.output import complain, local_time, report, table, zoned_time
 from coord.cli.selection import selected
 
 #: Record fields that only `coord job` reports.
-_OMITTED = "crashes", "delay", "earlier", "revision", "success_revision", "traceback", "triggered_by"
+_OMITTED = "crashes", "delay", "earlier", "resumable", "revision", "success_revision", "traceback", "triggered_by"
 #: The record fields to show for a schedule that has no record. This state is never stored.
 _NO_RECORD = {
     "state": "scheduled",
@@ -38,11 +38,10 @@ def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
         store, runs, jobs = ControlStore(client, is_local=selected(args).data_dir is not None), [], []
         for name, job in _read_runs(store, args.name).items():
-            last = job.last()
-            jobs.append(job_state(name, last, job.holder, store.now()))
+            states = job.states()
+            jobs.append(job_state(name, job.last(), job.holder, store.now()))
             for run, path, record in job.records:
-                state = run.state(job.holder if last and run.summary.key == last.summary.key else None)
-                runs.append((path, run.summary._replace(state=state), record))
+                runs.append((path, run.summary._replace(state=states[run.summary.key]), record))
         schedules = {one.name: one for one in _read_schedules(store, args.name, jobs)}
     listed = [(run, record) for _, run, record in sorted(runs, key=lambda row: row[0])]
     header = ("NAME", "KEY", "STATE", "TRIES", "BY", "BEGAN", "TOOK", "ERROR")
@@ -55,11 +54,15 @@ def ls(args: argparse.Namespace) -> int:
 
 def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
     try:
-        return runs_of(store, name)
+        return runs_of(store, name, whole=True)
     except CommandError as error:
         _raise_unless_refused(error)
         # Earlier releases needed no permission for the jobs' locks. Assume that every lock is held.
-        jobs = {job: JobRuns(records, JobHolder("", 0, 0, 0.0, 0)) for job, records in records_of(store, name).items()}
+        jobs = {}
+        holder = JobHolder("", 0, 0, 0.0, 0)
+        for job, records in records_of(store, name, whole=True).items():
+            keys = {key_lock(job, record.run.summary.key): holder for record in records}
+            jobs[job] = JobRuns(records, holder._replace(keys=keys))
         complain(f"Interrupted runs may be shown as running, because the jobs' locks cannot be read: {error}")
         return jobs
 

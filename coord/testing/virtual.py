@@ -153,6 +153,8 @@ class _NoTransport:
 class VirtualLoop(Loop):
     """A node's loop that is backed by a simulated process instead of a thread."""
 
+    has_threads = False
+
     def __init__(self, runtime: VirtualTimeRuntime, name: str) -> None:
         super().__init__(name, _NoTransport(), _not_built_here, beat=float("inf"))  # type: ignore[arg-type]
         self.runtime = runtime

@@ -194,6 +194,8 @@ class _Executor:
 
 
 class _ClientLoop(VirtualLoop):
+    has_threads = True
+
     def __init__(self, process):
         super().__init__(process, process.name)
         self.process, self.dispatcher = process, _Executor(process)

@@ -17,6 +17,7 @@ SIMULATIONS = {
     "elastic --first {seed} --seeds": 5,
     "postgres-simulation --seed {seed} --count": 200,
     "scheduling preference --seed {seed} --seconds": 120,
+    "scheduling outages --seed {seed} --seconds": 120,
     "scheduling takeovers --seed {seed} --seconds": 120,
 }
 

@@ -8,7 +8,7 @@ which older members omit.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import asdict
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -21,7 +21,7 @@ from coord._backends.control.state_export import report_hashes, snapshot_state
 from coord._client.remote.engine import Remote
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
-from coord._features.calls.config_writes import outcome
+from coord._features.calls.config_writes import Entry, outcome
 from coord._features.calls.member_view import MemberView
 from coord._features.calls.revocation import revoke
 from coord._features.checks import NAME_BYTES_MAX, check_name
@@ -183,7 +183,7 @@ def _commit(
     """
     store = CoordinatorStore(request.caller, timeout=timeout)
     if sequencer is not None:
-        store.hold = request.holds.find(sequencer)
+        store.holds = [request.holds.find(sequencer)]
     try:
         store.commit(Update(revisions, [Put(*put) for put in puts]), fenced=sequencer is not None)
     except Conflict:
@@ -231,7 +231,16 @@ def _items(request: ControlRequest, prefix: str) -> None:
 
 @_operation("entries")
 def _entries(request: ControlRequest, prefix: str) -> None:
-    for entry in CoordinatorStore(request.caller).entries(prefix):
+    _send_entries(request, CoordinatorStore(request.caller).entries(prefix))
+
+
+@_operation("recent_records")
+def _recent_records(request: ControlRequest, prefix: str) -> None:
+    _send_entries(request, CoordinatorStore(request.caller).recent_records(prefix))
+
+
+def _send_entries(request: ControlRequest, entries: Iterable[Entry]) -> None:
+    for entry in entries:
         request.send((entry.key, entry.value, entry.revision, entry.created, entry.version, entry.session))
 
 

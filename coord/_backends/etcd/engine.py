@@ -127,6 +127,10 @@ class EtcdEngine(EngineBase):
         return Identity(self._owner, 1, self.layout.fingerprint, self.gateway.cluster_id)
 
     @property
+    def has_created_group(self) -> bool:
+        return self._session.epoch.is_first
+
+    @property
     def in_flight(self) -> int:
         return self.unanswered if self.may_decide() else 0
 
@@ -311,6 +315,7 @@ class EtcdEngine(EngineBase):
         """Update the state of the session and its lock requests after the writer thread has finished a task."""
         self.now = self._loop.clock()
         if isinstance(result, SessionEnded | OutcomeUnknown):
+            self.own.lease.is_abandoned |= isinstance(result, OutcomeUnknown)
             self._abandon_session()
         elif isinstance(result, Exception) and not isinstance(result, CoordError | ProposalAbandoned):
             raise result

@@ -22,6 +22,8 @@ class Epoch(NamedTuple):
     number: int
     #: The revision of the epoch key. Every grant checks that it is unchanged.
     revision: int
+    #: Whether this client has created the key, and with it the group.
+    is_first: bool = False
 
 
 def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float) -> Epoch:
@@ -46,7 +48,7 @@ def raise_epoch(gateway: Gateway, layout: Layout, at_least: int, deadline: float
         write = kv.put(layout.epoch, to_json({"epoch": number, "cluster": here}))
         answer = gateway.call("kv/txn", kv.txn([kv.compare(span, "MOD", revision)], [write]), deadline)
         if answer.get("succeeded"):
-            return Epoch(number, kv.revision_of(answer))
+            return Epoch(number, kv.revision_of(answer), is_first=not found)
         retries.failed()
 
 

@@ -105,6 +105,7 @@ class Applier:
                     shown(self._process.identity.name),
                     cause,
                 )
+            own.lease.is_abandoned = True
             own.lease.ended = "expired"
 
     @property
@@ -173,6 +174,7 @@ class Applier:
         machine.become(state.machine)  # other threads keep their reference to the machine
         state.machine = machine
         self.follower.state = state
+        self.doubtful.first_token_base = self.doubtful.first_token_base or machine.token_base
         if self.is_in_doubt:  # nothing shows that this state includes the rows that this process had seen
             self.give_up_session("PostgreSQL may have lost rows that this process had seen")
         self.clock = RowClock(machine.time, process.now)

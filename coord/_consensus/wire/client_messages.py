@@ -201,6 +201,8 @@ class QueryRequest:
       keys with the prefix that sort after `after`, as of `revision`. Revision 0 means the current revision, which the
       answer returns for use with the next page. COMPACTED if the revision is too old. Without `values`, every value is
       b"".
+    - "job_records" (prefix, selection, after): (whether there are more, rows). One page of a selection from
+      `coord._consensus.machine.job_selection`. Members of 0.5.0 and earlier answer UNSUPPORTED.
     - "count" (prefix): the number of keys with the prefix.
     - "lock" (name): (cluster time, whether the group can grant anything yet, permits or 0, holders, queue, delays,
       number of holders, length of the queue). A client that supports protocol version 4 also gets the

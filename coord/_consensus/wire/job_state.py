@@ -6,11 +6,21 @@ different machines, so they decide only between records of earlier releases that
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, number_in, summarize
+from coord._consensus.wire.job_summary import (
+    DONE,
+    INTERRUPTED,
+    KEY_LOCK,
+    RUNNING,
+    JobSummary,
+    key_lock,
+    number_in,
+    summarize,
+)
 
 
 class JobHolder(NamedTuple):
@@ -23,6 +33,20 @@ class JobHolder(NamedTuple):
     held: float
     #: The revision of the grant. Only records that were written later can belong to this hold.
     revision: int
+    #: With `lock_per_key`: the holders of the keys' own locks, by `key_lock`.
+    keys: Mapping[str, JobHolder] = MappingProxyType({})
+
+
+def holders_by_job(holders: Iterable[tuple[str, JobHolder]]) -> dict[str, JobHolder]:
+    """Return a holder for each job. Each of the `holders` comes with the name of its lock, without `LOCK`."""
+    jobs: dict[str, JobHolder] = {}
+    keys: dict[str, dict[str, JobHolder]] = {}
+    for lock, holder in holders:
+        name, is_key, _ = lock.partition(KEY_LOCK)
+        jobs.setdefault(name, holder)
+        if is_key:
+            keys.setdefault(name, {})[lock] = holder
+    return jobs | {name: jobs[name]._replace(keys=own) for name, own in keys.items()}
 
 
 class StoredRun(NamedTuple):
@@ -38,6 +62,8 @@ class StoredRun(NamedTuple):
     success: int
     #: The positions of its earlier unsuccessful attempts, as far as they are stored.
     earlier: tuple[int, ...]
+    #: Whether its latest attempt used `lock_per_key`, and so may continue after later runs have started.
+    has_own_lock: bool = False
 
     @property
     def order(self) -> tuple[int, int, float]:
@@ -46,17 +72,20 @@ class StoredRun(NamedTuple):
 
     def belongs_to(self, holder: JobHolder | None) -> bool:
         """Return whether `holder` wrote the record. Read the holder after the record."""
+        if holder is not None and self.has_own_lock:
+            holder = holder.keys.get(key_lock(self.summary.name, self.summary.key))
         # If an earlier release supersedes a run in progress, the position is that of the period's first attempt.
         written = self.revision if self.summary.state == RUNNING else self.position
         return holder is not None and written >= holder.revision
 
-    def state(self, holder: JobHolder | None) -> str:
-        """Return the state of the record's latest attempt. Pass the `holder` only to the job's latest run.
+    def state(self, holder: JobHolder | None, *, is_latest: bool = True) -> str:
+        """Return the state of the record's latest attempt. `is_latest` is whether this is the job's latest run.
 
         A run records its end before it releases the lock. INTERRUPTED is therefore certain only if the record is still
         unchanged after the holder was read.
         """
-        return INTERRUPTED if self.summary.state == RUNNING and not self.belongs_to(holder) else self.summary.state
+        is_held = (is_latest or self.has_own_lock) and self.belongs_to(holder)
+        return INTERRUPTED if self.summary.state == RUNNING and not is_held else self.summary.state
 
 
 def revision_in(fields: object, name: str = "revision") -> int:
@@ -85,7 +114,8 @@ def read_run(path: str, record: Any, revision: int, created: int = 0, version: i
     success = position if summary.state == DONE else revision_in(record, "success_revision")
     earlier = record["earlier"] if summary.state != DONE and isinstance(record.get("earlier"), list) else ()
     failed = tuple(revision_in(one) for one in earlier if isinstance(one, dict) and one.get("state") != DONE)
-    return StoredRun(summary, position, created, revision, success if success <= position else 0, failed)
+    has_own_lock = record.get("own_lock") is True
+    return StoredRun(summary, position, created, revision, success if success <= position else 0, failed, has_own_lock)
 
 
 def recent_runs(runs: Sequence[StoredRun]) -> list[StoredRun]:
@@ -126,7 +156,9 @@ def job_state(name: str, last: StoredRun | None, holder: JobHolder | None, now: 
     if last is not None and last.belongs_to(holder):
         return last.summary._replace(state=RUNNING)
     history = (0.0, 0) if job is None else (job.last_success, job.failures)
-    return JobSummary(name, *history, "", RUNNING, 1, holder.owner, now - holder.held, None, "")
+    lock, holder = min(holder.keys.items(), key=lambda item: item[1].revision, default=("", holder))
+    key = lock.partition(KEY_LOCK)[2]
+    return JobSummary(name, *history, key, RUNNING, 1, holder.owner, now - holder.held, None, "")
 
 
 def _failures_after(success: int, run: StoredRun, is_last: bool) -> int:
@@ -142,4 +174,4 @@ def _failures_after(success: int, run: StoredRun, is_last: bool) -> int:
     else:
         # An earlier release wrote the record. If the run is a repeat, only `failures` omits its successful attempt.
         ended = min(summary.tries - is_open, summary.failures)
-    return ended + (is_open and not is_last)
+    return ended + (is_open and not is_last and not run.has_own_lock)

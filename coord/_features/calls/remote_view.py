@@ -565,6 +565,19 @@ class RemoteReader:
             return self._record_read(mirror.copy.keys(prefix), mirror)
         return [key for key, _ in self._range(prefix, values=False)[1]]
 
+    def job_records(self, prefix: str, selection: str) -> list[tuple[str, KeyRecord]] | None:
+        """Return the result of the "job_records" query, or None if the member does not support it."""
+        found: list[tuple[str, KeyRecord]] = []
+        has_more = is_valid_key_text(prefix)
+        while has_more:
+            answer = self._query("job_records", prefix, selection, found[-1][0] if found else "", optional=True)
+            if answer.status != OK:
+                return None
+            has_more, rows = answer.value
+            found += [(row[0], _record(row)) for row in rows]
+        self._view.caches.doubt()
+        return found
+
     def _record_read(self, found: T, mirror: KeyMirror) -> T:
         """Record the revision of `mirror`, the cache that served a read. Return `found` unchanged.
 
@@ -608,13 +621,14 @@ class RemoteReader:
         self._view._loop.check()
         return self._view.caches.copy_of(text, self._min_index)
 
-    def _query(self, query_name: str, *arguments: Any) -> QueryResponse:
+    def _query(self, query_name: str, *arguments: Any, optional: bool = False) -> QueryResponse:
         return self._view.query(
             query_name,
             *arguments,
             timeout=self._timeout,
             linearizable=self._linearizable,
             min_index=self._min_index,
+            optional=optional,
         )
 
 

@@ -9,12 +9,14 @@ from operator import attrgetter
 from typing import Any, cast
 
 from coord._client.view import ConfigReader
+from coord._consensus.machine.job_selection import RECENT
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.job_state import JobHolder, StoredRun, read_run, recent_runs
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus, list_jobs
-from coord._features.jobs.records import RECORDS, timestamp
+from coord._features.jobs.records import RECORDS, RUNNING, timestamp
+from coord._features.jobs.selection import select_records
 from coord._features.jobs.store import JobStore
 from coord.errors import UnstorableValue
 
@@ -36,7 +38,7 @@ class JobReader:
 
     def read(self, config: ConfigReader, holders: Holders, host: str | None = None) -> dict[str, JobStatus]:
         """Return the status of each job, with its latest attempts. See `JobStore` for `holders` and `host`."""
-        rows = dict(config.range(RECORDS)[1])
+        rows = dict(select_records(config, RECORDS, RECENT))
         self._runs = {key: self._decode(key, record) for key, record in rows.items()}
         by_job: dict[str, dict[StoredRun, str]] = defaultdict(dict)
         for key, (_, run) in self._runs.items():
@@ -45,7 +47,8 @@ class JobReader:
         known, wanted = {}, []
         for name, keys in by_job.items():
             revisions = [run.revision for run in keys]
-            if name in self._jobs and self._jobs[name][0] == revisions:
+            is_parallel = any(run.has_own_lock and run.summary.state == RUNNING for run in keys)
+            if name in self._jobs and self._jobs[name][0] == revisions and not is_parallel:
                 known[name] = self._jobs[name]
                 wanted += known[name][1]
             else:
@@ -56,7 +59,7 @@ class JobReader:
         store = _ListedStore(config, [(key, rows[key]) for key in sorted(wanted)], holders, host)
         jobs = list_jobs(cast(JobStore, store))
         for name, job in jobs.items():
-            # Only the latest attempt depends on the holder of the lock.
+            # Without parallel runs, only the latest attempt depends on the holder of the lock.
             attempts = known[name][2] if name in known and name not in store.reread else []
             attempts[:] = job.attempts[:1] + (attempts or job.attempts)[1:ATTEMPTS_MAX]
             job.attempts = list(attempts)
@@ -91,8 +94,8 @@ class _ListedStore:
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
         return [(entry.key, entry.value) for entry in _entries(self._config.range(prefix)[1])]
 
-    def entries(self, prefix: str) -> Iterable[Entry]:
-        return _entries(self._records if prefix == RECORDS else self._config.range(prefix)[1])
+    def recent_records(self, prefix: str) -> Iterable[Entry]:
+        return _entries(self._records if prefix == RECORDS else select_records(self._config, prefix, RECENT))
 
     def holder(self, name: str) -> JobHolder | None:
         self.reread.add(name)

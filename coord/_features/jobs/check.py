@@ -33,6 +33,8 @@ _log = Log("coord.jobs")
 _REFUSED_SECONDS = 10.0
 #: The shortest and the longest wait for a lock-delay. It counts in cluster time, and can be lifted without an event.
 _DELAY_SECONDS_MIN, _DELAY_SECONDS_MAX = 0.1, 30.0
+#: Seconds between checks while the worker of an interrupted run may be reconnecting.
+_SURVIVOR_POLL_SECONDS = 1.0
 #: A process stops running a schedule while this many of its cancelled runs have not returned.
 STUCK_MAX = 3
 
@@ -202,7 +204,7 @@ class ScheduleCheck:
             return Finding(is_locked=True)
         if delays := facts.delays_left(shared=False):
             return Finding(min(max(*delays.values(), _DELAY_SECONDS_MIN), _DELAY_SECONDS_MAX))
-        return None
+        return Finding(_SURVIVOR_POLL_SECONDS) if run.awaits_survivor() else None
 
     def _find_obstacle(self, due: float, run: JobInvocation) -> Finding | None:
         """Return why the pending run cannot start, or None if it can. Only reads, unless the run is done."""

@@ -10,6 +10,8 @@ import zlib
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
+from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
+from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.job_pause import is_pause_path
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
@@ -17,6 +19,7 @@ from coord._features.config_map import ConfigMap
 from coord._features.jobs import rules
 from coord._features.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
 from coord._features.jobs.rules import Period
+from coord._features.jobs.selection import select_records
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, QuotaExceeded
 
@@ -32,8 +35,8 @@ _PERIODS_PER_CLEANUP = 64
 _BATCH = 50
 _NAMES_MAX = 10_000
 
-#: The jobs that have run since the coordinator started.
-_HAS_RUN: CallerVar[set[str]] = CallerVar(set, per_run=True)
+#: The jobs whose next run in this process need not search for records that have expired by the machine's clock.
+_SWEPT: CallerVar[set[str]] = CallerVar(set, per_run=True)
 
 
 class _JobEntries(NamedTuple):
@@ -43,6 +46,8 @@ class _JobEntries(NamedTuple):
     records: list[Entry]
     #: The keys of retry delays, by the config key of their record.
     delays: dict[str, Entry]
+    #: Whether the job may have further records.
+    is_partial: bool
 
 
 def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_batch: bool = False) -> T:
@@ -75,7 +80,7 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
     """
     if period.explicit and period.attempts == 1 and not full:
         return 0  # The clock may have jumped, and a key whose record is deleted could run again.
-    host = only_host(caller) if by_clock and _is_first_run(caller, period.name) else None
+    host = only_host(caller) if by_clock and _is_sweep_due(caller, period.name) else None
     is_capped = not period.explicit and period.attempts != 1
     is_due = is_capped and zlib.crc32(period.key.encode()) % _PERIODS_PER_CLEANUP == 0
     if not (full or is_due or host):
@@ -83,7 +88,8 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
     newest = ConfigMap(caller).get(NEWEST + period.name, linearizable=True)
     if newest is None and host is None:
         return 0  # All keys are explicit, and there may be very many.
-    listing, now = _list(caller, period), caller.running_loop().wall_clock()
+    listing = _list(caller, period, whole=newest is not None and (full or is_due))
+    now = caller.running_loop().wall_clock()
     current = record_path(period.name, newest) if isinstance(newest, str) else None
     expired, periods = [], []
     for entry in listing.records:
@@ -97,13 +103,18 @@ def _clean_up(caller: Caller, period: Period, *, full: bool, by_clock: bool = Tr
     if period.attempts != 1:
         room = min(room, PERIODS_MAX)
     doomed = expired + periods[: len(periods) - room]
-    kept = {entry.key for entry in listing.records} - {entry.key for entry in doomed}
-    _delete(caller, doomed + [delay for path, delay in listing.delays.items() if path not in kept])
+    deleted = {entry.key for entry in doomed}
+    if listing.is_partial:
+        if expired:
+            _SWEPT.get(caller).discard(period.name)  # the next run takes another sample
+    else:
+        deleted |= listing.delays.keys() - {entry.key for entry in listing.records}
+    _delete(caller, doomed + [delay for path, delay in listing.delays.items() if path in deleted])
     return len(doomed)
 
 
-def _is_first_run(caller: Caller, name: str) -> bool:
-    names = _HAS_RUN.get(caller)
+def _is_sweep_due(caller: Caller, name: str) -> bool:
+    names = _SWEPT.get(caller)
     if name in names:
         return False
     if len(names) >= _NAMES_MAX:
@@ -121,19 +132,27 @@ def only_host(caller: Caller) -> str | None:
     return host if host is not None and len(caller.status().members) == 1 else None
 
 
-def _list(caller: Caller, period: Period) -> _JobEntries:
+def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
+    """Return all records of the job, or a sample. The caller holds the job's lock, and so delays other calls."""
     # A client that has just started does not know the cluster time yet, but the answer about a lock includes it.
     cluster_time = caller.view.lock(LOCK + period.name).time
 
-    def entries(prefix: str) -> dict[str, Entry]:
+    def entries(prefix: str, rows: list[tuple[str, KeyRecord]]) -> dict[str, Entry]:
         found = {}
-        for key, stored in caller.config().range(f"{prefix}{period.name}/")[1]:
+        for key, stored in rows:
             path = RECORDS + key.removeprefix(prefix)
             if job_of(path)[0] == period.name and path != period.path and not is_pause_path(key):
                 found[path] = entry_of(key, stored, cluster_time)
         return found
 
-    return _JobEntries(sorted(entries(RECORDS).values(), key=lambda entry: entry.revision), entries(RETRY_DELAYS))
+    config = caller.config()
+    prefix = f"{RECORDS}{period.name}/"
+    rows = config.range(prefix)[1] if whole else select_records(config, prefix, SAMPLE)
+    return _JobEntries(
+        sorted(entries(RECORDS, rows).values(), key=lambda entry: entry.revision),
+        entries(RETRY_DELAYS, config.range(f"{RETRY_DELAYS}{period.name}/")[1]),
+        is_partial=not whole and len(rows) >= SAMPLE_MAX // 2,
+    )
 
 
 def _delete(caller: Caller, entries: list[Entry]) -> None:

@@ -18,7 +18,7 @@ from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import plan as rules
 from coord._features.jobs.once import JobSettings
-from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, record_path
+from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
 from coord._features.jobs.rules import Put, Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.callbacks import check_result
@@ -106,7 +106,7 @@ class Schedule:
 
     def new_run(self, due: float, store: CoordinatorStore) -> JobInvocation:
         """Return the `JobInvocation` for the timer's run at `due`."""
-        return self.job.new_run(self.name, period_key(due), False, store)
+        return self.job.new_run(self.function, self.name, period_key(due), False, store)
 
     def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
         """Raise TypeError if the arguments of a call do not fit the function."""
@@ -144,7 +144,9 @@ class Schedule:
             advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
             raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
         # A backfill does not become the job's current period.
-        return due, self.job.new_run(self.name, period_key(due), due != self.timetable.latest(now), store, trigger)
+        return due, self.job.new_run(
+            self.function, self.name, period_key(due), due != self.timetable.latest(now), store, trigger
+        )
 
     def report_manual_run(self, due: float, report: JobRun) -> JobRun:
         """Clear the overdue alert after a manual call has completed a run, and return `report`.
@@ -238,12 +240,6 @@ def forget_timetables(store: CoordinatorStore, schedules: Sequence[Schedule]) ->
 
 def _renewed(value: object) -> object:
     return (rules.parse(value) or {}).get("renewed")
-
-
-def check_flag(what: str, value: object) -> bool:
-    if not isinstance(value, bool):
-        raise ConfigurationError(f"{what}={value!r:.100} is invalid. Pass True or False.")
-    return value
 
 
 def _zone_name(tz: str | tzinfo) -> str:

@@ -7,24 +7,26 @@ is recorded.
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 
-from coord._client.lease import REVOKED
-from coord._client.lock_request import LockRequest
+from coord._consensus.wire.job_summary import key_lock
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.hold import Hold, end_of, give_up, lapse, reason_of, request_of
+from coord._features.hold import LOSS_OBSERVERS, report_loss
 from coord._features.jobs import rules
+from coord._features.jobs.admission import Admission
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
+from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor, on_own_thread
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, abandon, gate_notice
 from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
@@ -35,7 +37,6 @@ from coord.errors import (
     CoordError,
     LockLost,
     Moved,
-    NotHeld,
     OutcomeUnknown,
     QueueFull,
     QuotaExceeded,
@@ -44,31 +45,29 @@ from coord.errors import (
 
 _log = Log("coord.jobs")
 
-#: Seconds that a new group may need before it grants locks.
-_READY_SECONDS = 1.0
-#: Seconds between attempts to record a success.
-_PAUSE_SECONDS = 1.0
+#: A call whose function has returned waits for this many session TTLs to get its lost lock back.
+_REGAIN_TTLS = 20
 #: Higher than the limit on per-job metrics, because patterns may group several jobs.
 _DECLARED_MAX = 1000
 #: The longest timer for a time limit. Timers cannot be cancelled, and keep a finished run in memory.
 _TIMER_SECONDS = 5.0
 #: A placeholder thread id for `JobInvocation.move_to`. It lets `stop` wait for the run on any thread.
 NO_THREAD = 0
-_TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull, QuotaExceeded)
+_TRANSIENT = (Unavailable, OutcomeUnknown, QueueFull)
 
 
 class JobInvocation:
     """A single invocation of a job.
 
-    The steps are `is_done`, acquiring the lock `lock_name`, `enter`, `begin`, the job's function, and `finish`. The
-    caller acquires the lock and calls the function on its own thread or task, because these steps may take arbitrarily
+    The steps are `is_done`, those of `admission`, `enter`, `begin`, the job's function, and `finish`. The
+    caller acquires the locks and calls the function on its own thread or task, because these steps may take arbitrarily
     long.
 
     Steps may run on different threads. Unless stated otherwise, they block until the group responds.
     """
 
     #: Both are set by `enter`. A restart of the coordinator replaces its `Jobs`, so the run keeps the one it is in.
-    _hold: Hold
+    holds: RunHolds
     _jobs: Jobs
 
     def __init__(
@@ -78,10 +77,14 @@ class JobInvocation:
         period: rules.Period,
         history: KeyHistory | None,
         time_limit: float | None,
+        new_locks: NewLocks,
     ) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
-        self.lock_name = LOCK + period.name
+        #: The lock that the run holds exclusively.
+        self.lock_name = LOCK + (key_lock(period.name, period.key) if period.has_own_lock else period.name)
+        self.admission = Admission(caller, store, period, new_locks)
+        self._new_locks = new_locks
         #: The value for `JobRun.outcome`, given the steps so far.
         self.outcome = BUSY
         #: Returns the coroutine of an async run, whose stack a time limit records.
@@ -113,7 +116,7 @@ class JobInvocation:
     @property
     def is_cancelled(self) -> bool:
         """Whether an operator or the time limit has ended the run. Valid after `enter`."""
-        return reason_of(self._hold) == REVOKED
+        return self.holds.is_revoked
 
     def is_done(self) -> bool:
         """Return whether the period is known to be done, without taking the lock. May renew its record."""
@@ -139,42 +142,32 @@ class JobInvocation:
         """Return the number of attempts, and when their retry delay ends by this machine's clock, or infinity."""
         return rules.retry_delay(self._period, self._store.read, self._store.host)
 
-    def grace(self) -> float:
-        """Return how many more seconds to wait after the job's lock was refused.
+    def awaits_survivor(self) -> bool:
+        return awaits_survivor(self._caller, self._store, self._period)
 
-        Return 0 if another worker is using the lock. Waiting can help because a new group
-        briefly refuses even free locks.
-        """
-        lock = Lock(self._caller, self.lock_name).describe()
-        return 0.0 if lock.holders or lock.waiting or lock.delay else _READY_SECONDS
-
-    def check_gate(self) -> None:
-        """Raise Unavailable if the lock was refused because the group does not grant locks yet. Never blocks.
-
-        Reporting BUSY would hide that no other worker is running the job either.
-        """
-        if notice := gate_notice(self._caller):
-            raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
-
-    def check_not_inside(self, owner: object, timeout: float | None) -> None:
+    def check_not_inside(self, owner: object, waits: bool, timeout: float | None) -> None:
         """Raise AlreadyHeld if the job was called from inside itself and would deadlock.
 
         `owner` is the calling thread or task.
         """
-        if timeout == -1 and (self.lock_name, owner) in self._caller.jobs.executing:
+        awaited = [self.lock_name] if waits else []
+        if self._period.has_own_lock:
+            awaited.append(LOCK + self._period.name)
+        if timeout == -1 and any((lock, owner) in self._caller.jobs.executing for lock in awaited):
             raise AlreadyHeld(
                 f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
                 "one period at a time. Run the other period after this run has finished."
             )
 
-    def enter(self, hold: Hold, owner: object) -> None:
-        """Take ownership of `hold`, and make `stop` wait for this run. Raises ClosedError during shutdown.
+    def enter(self, owner: object) -> None:
+        """Take over the admission's holds, and make `stop` wait for this run. Raises ClosedError during shutdown.
 
         Never blocks. Call `finish`, `abandon` or `clean_up` afterwards in any case. `owner` is the thread or task that
         runs the function.
         """
-        self._hold, self._owner, self._jobs = hold, owner, self._caller.jobs
-        self._store.hold = hold
+        self.holds = RunHolds(self._caller, self._store, self._period, self._new_locks, self.admission.holds)
+        self._owner = owner
+        self._jobs = self._caller.jobs
         with self._jobs.condition:
             if self._jobs.stopping:
                 raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
@@ -201,12 +194,12 @@ class JobInvocation:
     def begin(self) -> bool:
         """Record the start of the run. Return False if the function must not be called. Check the hold afterwards."""
         with self._begin_lock:
-            self._hold.check()
+            self.holds.check()
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
                 _log.info("Job %r started attempt %d for period %r.", self._period.name, self._attempt, self.key)
-                self._watch_for_revocation()
+                self.holds.watch(self._recorder.record, self._on_revoked)
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
             return self.outcome == RAN
@@ -214,20 +207,30 @@ class JobInvocation:
     def finish(self, error: BaseException | None) -> None:
         """Record the end of the run if it has started, and release the lock. `error` is the run's exception, if any.
 
-        A failure gets one attempt to be recorded, and nothing is raised, because the caller is about to raise `error`.
-        A success is retried until the hold is lost, and then LockLost is raised.
+        A call's failure gets one attempt to be recorded, because the caller is about to raise `error`. Other results
+        are retried for as long as the attempt may count. After that, a success raises LockLost.
         """
+        # An enclosing job's function learns of a loss only if this run raises LockLost.
+        context = copy_context()
+        context.run(LOSS_OBSERVERS.set, ())
+        try:
+            context.run(self._finish, error)
+        except LockLost:
+            report_loss()
+            raise
+
+    def _finish(self, error: BaseException | None) -> None:
         if os.getpid() != self._pid:
             # The function has forked, and this is the child. The run belongs to the parent.
             if error is None:
-                self._hold.check()
+                self.holds.check()
             return
         with self._begin_lock:
             if not self._end_lock.acquire(blocking=False):
                 if self._cancellation is not None:
                     self._cancellation.wait(self._caller.default_timeout)
                 if error is None:
-                    self._hold.check()
+                    self.holds.check()
                 return
             try:
                 if self.outcome == RAN:
@@ -236,14 +239,14 @@ class JobInvocation:
                     if self.is_cancelled:
                         self._report_revocation()
                     if error is None:
-                        self._record_success()
+                        self._keep_recording(None, (*_TRANSIENT, QuotaExceeded))
                         self._log_result(None)  # not earlier, because a run without a record has not completed
                     elif not self.is_cancelled:
                         self._log_result(error)
                         self._record_failure(error)
             finally:
                 self.move_to(None)
-                self._release()
+                self.holds.release()
 
     def log_failure(self, error: BaseException, ending: str = "") -> None:
         """Log the exception of a run that has no caller to receive it. Never blocks.
@@ -256,39 +259,24 @@ class JobInvocation:
             error,
             "Schedule %r: the run for %s %s. This was attempt %.0f, which took %.3f s. %s",
             *(self._period.name, self.key, ending or "failed", float(self._attempt), self._seconds()),
-            self._outlook(is_recorded=self._hold.held()),
+            self._outlook(is_recorded=self.holds.may_resume or self.holds.hold.held()),
         )
 
     def abandon(self) -> None:
         """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
         if self._end_lock.acquire(blocking=False):
             self.move_to(None)
-            give_up(self._hold)
+            self.holds.give_up()
 
-    def clean_up(self, lock: Lock) -> None:
+    def clean_up(self) -> None:
         """Release the job's lock after an exception, which a signal handler may have raised in any step. Idempotent."""
         if os.getpid() == self._pid and self._cancellation is None:
             self._end_lock.acquire(blocking=False)
-            abandon(lock)
+            if self.outcome == RAN:
+                self.holds.give_up()
+            self.admission.abandon()
             if self._thread is not None:
                 self.move_to(None)
-
-    def _watch_for_revocation(self) -> None:
-        """Avoid `Hold.on_lost`, because the callback thread may hang for the same reason as the job."""
-        request = request_of(self._hold)
-        mark_lost = request.lost
-
-        def lost(request: LockRequest, reason: str) -> None:
-            mark_lost(request, reason)
-            if reason == REVOKED:
-                self._on_own_thread(self._on_revoked)
-
-        request.lost = lost
-
-    def _on_own_thread(self, function: Callable[[], None]) -> None:
-        thread = self._store.loop.executor(f"job-cancel {self._period.name}")
-        thread.run(function)
-        thread.run(thread.close)
 
     def _on_revoked(self) -> None:
         """End a revoked run although its function may continue. The operator's command has recorded the failure."""
@@ -314,7 +302,7 @@ class JobInvocation:
         if (left := deadline - loop.clock()) > BRIEF_WAIT_SECONDS:
             loop.later(min(left, _TIMER_SECONDS), partial(self._enforce, deadline))
         else:
-            self._on_own_thread(self._exceed_limit)
+            on_own_thread(loop, f"job-cancel {self._period.name}", self._exceed_limit)
 
     def _exceed_limit(self) -> None:
         self._cancellation = recorded = self._store.loop.event()
@@ -331,10 +319,10 @@ class JobInvocation:
                 *(name, failure.error, self.key, float(self._attempt), self._outlook()),
                 stack=stack,
             )
-            lapse(self._hold, REVOKED)
+            self.holds.revoke()
             self._record_cancellation(failure)
         finally:
-            give_up(self._hold)
+            self.holds.give_up()
             self.move_to(None)
             self.on_cancel()
             recorded.set()
@@ -376,7 +364,7 @@ class JobInvocation:
             _log.info(
                 "Job %r failed attempt %d for period %r after %.3f s with %s. %s",
                 *(name, self._attempt, self.key, self._seconds(), shortened(describe(error), ERROR_LENGTH_MAX)),
-                self._outlook(is_recorded=self._hold.held()),
+                self._outlook(is_recorded=self.holds.hold.held()),
             )
 
     def _count_run(self, *, failed: bool) -> None:
@@ -385,15 +373,21 @@ class JobInvocation:
         if (loop := self._caller.loop) is not None:
             # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
             seconds, urgent = loop.clock() - self._started_at, not self.is_in_background
-            loop.engine.counters.job_ran(self.lock_name, seconds, failed=failed, urgent=urgent)
+            loop.engine.counters.job_ran(LOCK + self._period.name, seconds, failed=failed, urgent=urgent)
 
-    def _record_success(self) -> None:
-        now = self._store.now()
+    def _keep_recording(self, failure: rules.Failure | None, transient: tuple[type[CoordError], ...]) -> None:
+        """Record the result, and retry after `transient` errors. Raises LockLost if the attempt does not count."""
+        store = self._store
+        holds = self.holds
+        now = store.now()
+        has_own_thread = self.is_in_background and store.loop.has_threads
+        deadline = math.inf if has_own_thread else store.clock() + _REGAIN_TTLS * self._caller.options.session_ttl
         while True:
+            holds.resume()
             try:
-                self._record_end(None, now)
+                self._record_end(failure, now)
                 return
-            except _TRANSIENT as problem:
+            except transient as problem:
                 _log.warning(
                     "Job %r finished for period %r, but does not count as done until that is recorded. Retrying: %s",
                     self._period.name,
@@ -402,9 +396,12 @@ class JobInvocation:
                 )
             except LockLost:
                 # A lease that has run out becomes valid again if the session survives.
-                if end_of(self._hold):
+                state = holds.state
+                if holds.is_recorded:
+                    return
+                if state is HoldState.ENDED or (state is HoldState.REGAINING and store.clock() >= deadline):
                     raise
-            self._hold.lost.wait(_PAUSE_SECONDS)
+            holds.pause()
 
     def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
@@ -414,8 +411,12 @@ class JobInvocation:
                 self._period.name,
                 self.key,
             )
+        failure = rules.Failure(describe(error), traceback_of(error))
         try:
-            self._record_end(rules.Failure(describe(error), traceback_of(error)), self._store.now())
+            if self.is_in_background and self.holds.may_resume:
+                self._keep_recording(failure, _TRANSIENT)
+            else:
+                self._record_end(failure, self._store.now())
         except CoordError as problem:
             _log.warning(
                 "Job %r failed for period %r, and the failure could not be recorded: %s",
@@ -425,21 +426,13 @@ class JobInvocation:
             )
 
     def _record_end(self, failure: rules.Failure | None, now: float) -> None:
-        self._hold.check()
+        self.holds.check()
         if failure is None and self.with_success is not None and (extra := self.with_success()) is not None:
             with suppress(Conflict, Moved, QuotaExceeded):  # a group that is moving accepts only the run's record
                 self._recorder.end(None, now, extra=extra)
                 self.is_success_extended = True
                 return
         self._recorder.end(failure, now)
-
-    def _release(self) -> None:
-        try:
-            self._hold.release()
-        except CoordError as error:
-            if not isinstance(error, NotHeld):  # a loss has its own message
-                _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
-            give_up(self._hold)
 
 
 #: The jobs that the application has defined, so that their metrics exist before their first run.

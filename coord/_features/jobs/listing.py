@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from coord._consensus.wire.job_pause import Pause, is_pause_path, last_pauses, read_pause
@@ -46,6 +47,12 @@ class JobRuns(NamedTuple):
     def last(self) -> StoredRun | None:
         return latest_run([record.run for record in self.records]) if self.records else None
 
+    def states(self) -> dict[str, str]:
+        """Return the state of each record's latest attempt, by period key."""
+        runs = [record.run for record in self.records]
+        latest = max(runs, key=attrgetter("order"), default=None)
+        return {run.summary.key: run.state(self.holder, is_latest=run is latest) for run in runs}
+
 
 @dataclass(slots=True)
 class JobStatus:
@@ -62,17 +69,19 @@ class JobStatus:
     attempts: list[Attempt] = field(default_factory=list)
 
 
-def list_jobs(store: JobStore, only: str | None = None) -> dict[str, JobStatus]:
-    """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision."""
+def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) -> dict[str, JobStatus]:
+    """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision.
+
+    Unless `whole` is set, the attempts come from `JobStore.recent_records`.
+    """
     jobs: dict[str, JobStatus] = defaultdict(JobStatus)
-    for name, runs in runs_of(store, only).items():
-        job, last = jobs[name], runs.last()
-        job.summary = job_state(name, last, runs.holder, store.now())
+    for name, runs in runs_of(store, only, whole=whole).items():
+        job = jobs[name]
+        states = runs.states()
+        job.summary = job_state(name, runs.last(), runs.holder, store.now())
         job.attempts = [
-            attempt._replace(state=INTERRUPTED if place or last is None else last.state(runs.holder))
-            if attempt.state == RUNNING
-            else attempt
-            for place, attempt in enumerate(ordered_attempts(runs.records))
+            attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
+            for attempt in ordered_attempts(runs.records)
         ]
     for pause in pauses_of(store, only):
         jobs[pause.name].pause = pause
@@ -84,9 +93,9 @@ def list_jobs(store: JobStore, only: str | None = None) -> dict[str, JobStatus]:
     return dict(sorted(jobs.items()))
 
 
-def find_job(store: JobStore, name: str) -> JobStatus:
+def find_job(store: JobStore, name: str, *, whole: bool = False) -> JobStatus:
     """Return the status of one job. Raises CoordError with similar names if the job is unknown."""
-    if (job := list_jobs(store, name).get(name)) is not None:
+    if (job := list_jobs(store, name, whole=whole).get(name)) is not None:
         return job
     names = list(list_jobs(store))
     similar = [*dict.fromkeys([*get_close_matches(name, names), *(other for other in names if name in other)])][:5]
@@ -94,10 +103,8 @@ def find_job(store: JobStore, name: str) -> JobStatus:
     raise CoordError(f"There is no job {name!r} with a schedule or a recorded run. {advice}")
 
 
-def entries_of(store: JobStore, prefix: str, name: str | None) -> list[Entry]:
-    """Return the entries under `prefix` that belong to the job `name`, or to all jobs if `name` is None."""
-    if name is None:
-        return list(store.entries(prefix))
+def entries_of(store: JobStore, prefix: str, name: str) -> list[Entry]:
+    """Return the entries under `prefix` that belong to the job `name`."""
 
     def is_own(path: str) -> bool:
         # The prefix also matches the keys of a job such as NAME/part.
@@ -106,26 +113,40 @@ def entries_of(store: JobStore, prefix: str, name: str | None) -> list[Entry]:
     return [entry for entry in store.entries(f"{prefix}{name}/") if is_own(entry.key)]
 
 
-def records_of(store: JobStore, only: str | None) -> dict[str, list[Record]]:
+def records_of(store: JobStore, only: str | None, *, whole: bool = False) -> dict[str, list[Record]]:
     """Return the records of all jobs, or of the job `only`, by job name."""
     records = defaultdict(list)
-    for entry in entries_of(store, RECORDS, only):
-        if (run := read_run(entry.key, entry.value, entry.revision, entry.created, entry.version)) is not None:
+    prefix = RECORDS if only is None else f"{RECORDS}{only}/"
+    for entry in store.entries(prefix) if whole else store.recent_records(prefix):
+        run = read_run(entry.key, entry.value, entry.revision, entry.created, entry.version)
+        if run is not None and only in (None, run.summary.name):
             records[run.summary.name].append(Record(run, entry.key, entry.value))
     return dict(records)
 
 
-def runs_of(store: JobStore, only: str | None, rereads: int = _REREADS_MAX) -> dict[str, JobRuns]:
+def runs_of(
+    store: JobStore, only: str | None, rereads: int = _REREADS_MAX, *, whole: bool = False
+) -> dict[str, JobRuns]:
     """Return the records and the lock's holder of all jobs, or of the job `only`, by job name."""
-    records = records_of(store, only)
+    records = records_of(store, only, whole=whole)
     holders = store.holders() if only is None else {only: holder} if (holder := store.holder(only)) else {}
     jobs = {name: JobRuns(records.get(name, []), holders.get(name)) for name in records | holders}
     for name, runs in list(jobs.items()) if rereads and records else ():
+        runs.records[:] = [_settled(store, record, runs.holder) for record in runs.records]
         last = max(runs.records, key=lambda record: record.run.order, default=None)
         if last and last.run.state(runs.holder) == INTERRUPTED and store.read(last.path, False)[1] != last.run.revision:
             del jobs[name]
-            jobs |= runs_of(store, name, rereads - 1)
+            jobs |= runs_of(store, name, rereads - 1, whole=whole)
     return jobs
+
+
+def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Record:
+    """Read the record of a parallel run again if it seems interrupted, because the run may have ended just now."""
+    if not record.run.has_own_lock or record.run.state(holder) != INTERRUPTED:
+        return record
+    value, revision = store.read(record.path, False)
+    run = read_run(record.path, value, revision, record.run.created)
+    return record if run is None else Record(run, record.path, value)
 
 
 def pauses_of(store: JobStore, name: str | None) -> list[Pause]:

@@ -17,10 +17,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta, tzinfo
+from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
-from coord._consensus.wire.job_summary import summarize
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire.job_summary import key_lock, summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar
@@ -34,6 +36,7 @@ from coord._features.jobs.records import (
     DONE,
     GIVEN_UP,
     KEEP_SECONDS,
+    LOCK,
     NOT_NOW,
     PAUSED,
     RECORDS,
@@ -41,13 +44,14 @@ from coord._features.jobs.records import (
     RETRY_SECONDS,
     JobRun,
     check_duration,
+    check_flag,
     check_key,
     job_of,
     record_path,
 )
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, check_delay
+from coord._features.lock import Lock, check_delay, publishing
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -64,6 +68,8 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
+#: The metrics count the locks of all keys under one name.
+_KEY_LOCKS_LABEL = "once-key:*"
 
 _SKIP_REASONS = {
     DONE: "it has already completed",
@@ -74,6 +80,14 @@ _SKIP_REASONS = {
 }
 #: The logged skips, by function and outcome. Job names would make this grow without limit.
 _LOGGED_SKIPS: CallerVar[set[tuple[str, str]]] = CallerVar(set, per_run=True)
+
+
+class _Omitted(str):
+    pass
+
+
+#: The default of `key`. Omitting a required key raises TypeError, whereas an empty key is a ConfigurationError.
+NO_KEY: str = _Omitted()
 
 
 class Job(Protocol[JobResult, JobParameters]):
@@ -194,6 +208,7 @@ class JobSettings:
         name: Name,
         *,
         key: str | Callable[[], Any],
+        lock_per_key: bool = False,
         on_busy: str = "skip",
         timeout: float | timedelta | None = -1,
         attempts: int | None = None,
@@ -224,10 +239,16 @@ class JobSettings:
         #: Only a schedule has a time zone.
         self._is_scheduled = zone is not None
         self._time_limit, self._lock_delay, self._fenced = time_limit, lock_delay, fenced
-        self.key = key if callable(key) else check_key(key)
+        self._lock_per_key = check_flag("lock_per_key", lock_per_key)
+        if key is NO_KEY and not lock_per_key:
+            raise TypeError(
+                "once() needs a period key. Pass key=..., or lock_per_key=True if each call passes its key."
+            )
+        #: None if every call must pass its key.
+        self.key = None if lock_per_key and key == "" else key if callable(key) else check_key(key)
         self.waits = on_busy == "wait"
         #: The timeout for acquiring the job's lock.
-        self.timeout = timeout if self.waits else 0
+        self.timeout = timeout
         self._attempts = attempts
         #: The first retry delay, in seconds.
         self.retry = retry
@@ -240,6 +261,7 @@ class JobSettings:
 
     def new_run(
         self,
+        function: Decorated,
         name: str,
         key: object,
         explicit: bool,
@@ -250,13 +272,26 @@ class JobSettings:
         passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
         period = Period(name, check_key(key), explicit, self._attempts, self.retry, self._keep, self._backoff, trigger)
-        period = period._replace(is_scheduled=self._is_scheduled)
+        period = period._replace(
+            is_scheduled=self._is_scheduled, has_own_lock=self._lock_per_key, is_resumable=not function.takes("hold")
+        )
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None
-        return JobInvocation(self.caller, store or CoordinatorStore(self.caller), period, history, self._time_limit)
+        store = store or CoordinatorStore(self.caller)
+        return JobInvocation(self.caller, store, period, history, self._time_limit, partial(self._new_locks, period))
 
-    def lock(self, run: JobInvocation) -> Lock:
-        return Lock(self.caller, run.lock_name, lock_delay=self._lock_delay, fenced=self._fenced)
+    def _new_locks(self, period: Period, priority: int) -> list[Lock]:
+        new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
+        if not period.has_own_lock:
+            return [publishing(new(LOCK + period.name), encode_value(period.key) if period.explicit else b"")]
+        own = new(LOCK + key_lock(period.name, period.key), metric_label=_KEY_LOCKS_LABEL)
+        return [new(LOCK + period.name, shared=True), own]
+
+    def prepare(self, function: Decorated, key: object, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
+        """Check the arguments of a call of a `once` job, and return the job's name. Raises TypeError."""
+        if key is None and self.key is None:
+            raise TypeError(f'{function.label}() was not called, because the job has no default key. Pass key="...".')
+        return function.prepare(arguments, keywords)
 
     def has_waited_in_vain(self, report: JobRun) -> bool:
         """Return whether a waiting call returns as it would after a success, although the job has failed."""
@@ -327,10 +362,11 @@ def once(caller: Caller, name: Name, **options: Any) -> JobDecorator:
 def _run(
     job: JobSettings, function: Decorated, key: str | None, arguments: tuple[Any, ...], keywords: dict[str, Any]
 ) -> JobRun:
-    name, explicit = function.prepare(arguments, keywords), key is not None
+    name = job.prepare(function, key, arguments, keywords)
+    explicit = key is not None
     if key is None:
         key = check_result(job.key(), "once(key=...)") if callable(job.key) else job.key
-    run = None if key is None else job.new_run(name, key, explicit)
+    run = None if key is None else job.new_run(function, name, key, explicit)
     if run is None or run.is_done():
         return job.report(run)
     report = execute(job, run, lambda hold: function.call(arguments, keywords, key=run.key, hold=hold))
@@ -346,28 +382,25 @@ def execute(
 
     The run is skipped if `allowed()` returns False once the lock is held.
     """
-    run.check_not_inside(threading.get_ident(), job.timeout)
-    lock = job.lock(run)
+    run.check_not_inside(threading.get_ident(), job.waits, job.timeout)
     try:
-        hold = lock.acquire(timeout=job.timeout)
-        if hold is None and not job.waits and (grace := run.grace()):
-            hold = lock.acquire(timeout=grace)
-        if hold is None:
-            run.check_gate()
+        run.admission.acquire(job.waits, job.timeout)
+        if not run.admission.holds:
             return job.report(run)
-        run.enter(hold, threading.get_ident())
+        run.enter(threading.get_ident())
+        hold = run.holds.first
         try:
             result = None
             if allowed() and run.begin():
-                with working_under(hold, is_job=True):
-                    hold.check()  # `begin` has waited for the group
+                with working_under(hold, job=run.holds):
+                    run.holds.check()  # `begin` has waited for the group
                     result = call(hold)
         except BaseException as error:
             run.finish(error)
             raise
         run.finish(None)
     except BaseException:
-        run.clean_up(lock)
+        run.clean_up()
         raise
     return job.report(run, result)
 

@@ -9,13 +9,14 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coord._consensus.wire.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
-from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX
+from coord._consensus.wire.job_state import JobHolder, read_run
+from coord._consensus.wire.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
 from coord._consensus.wire.timetable import SCHEDULES
 from coord._consensus.wire.version import active
 from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.listing import Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
-from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration
+from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
 from coord._features.jobs.rules import Failure, Put, Update
 from coord._features.jobs.store import JobStore
 from coord.errors import ConfigurationError, CoordError
@@ -69,7 +70,7 @@ def _older_workers(store: JobStore, name: str) -> str:
 
 
 def _history(store: JobStore, name: str) -> list[Record]:
-    """Return the job's records, the latest last."""
+    """Return the job's recent records, the latest last."""
     return sorted(records_of(store, name).get(name, ()), key=lambda record: record.run.order)
 
 
@@ -87,25 +88,47 @@ def resume(store: JobStore, name: str, by: str) -> bool:
     return paused.is_active(now)
 
 
-def cancel(store: JobStore, name: str, by: str) -> Cancelled:
-    """Record the running attempt as failed, and revoke the hold of the job's lock. Raises CoordError without a hold."""
-    store.read(NEWEST + name, True)  # this member may not have seen the start of the run yet
-    records = _history(store, name)
-    if (holder := store.holder(name)) is None:
-        find_job(store, name)
-        raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
-    record = records[-1] if records and records[-1].run.belongs_to(holder) else None
+def cancel(store: JobStore, name: str, by: str, key: str | None = None) -> Cancelled:
+    """Record the running attempt as failed, and revoke its hold. Raises CoordError unless exactly one run matches."""
+    lock, holder, record = _find_run(store, name, None if key is None else check_key(key))
     if record is not None and record.run.summary.state == RUNNING:
         # No hold has this token. A missing permission or an older group must fail before the record is changed.
-        store.revoke(name, holder.session, 1)
+        store.revoke(lock, holder.session, 1)
         record_cancellation(store, record.path, record.value, Failure(_CANCELLED + by))
-    is_cancelled = store.revoke(name, holder.session, holder.token)
+    is_cancelled = store.revoke(lock, holder.session, holder.token)
     if record is not None:
         errors = {one.number: one.error for one in attempts_in(record.path, store.read(record.path, True)[0])}
         is_cancelled = errors.get(record.run.summary.tries, "").startswith(_CANCELLED)
     if not is_cancelled:
         raise CoordError(f"The run of job {name!r} ended before it was cancelled. `coord job show` has its result.")
     return Cancelled(holder.owner, record and record.run.summary.key)
+
+
+def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHolder, Record | None]:
+    """Return the exclusive lock of the run in progress, its holder, and the run's record if it has one."""
+    store.read(NEWEST + name, True)  # this member may not have seen the start of the run yet
+    records = _history(store, name)
+    if (holder := store.holder(name)) is None:
+        find_job(store, name)
+        raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
+    if not holder.keys:
+        record = records[-1] if records and records[-1].run.belongs_to(holder) else None
+        if key is None or (record is not None and record.run.summary.key == key):
+            return name, holder, record
+    # The name of a lock has only the digest of a long key.
+    known = {key_lock(name, one.run.summary.key): one.run.summary.key for one in records}
+    running = {known.get(lock, lock.partition(KEY_LOCK)[2]): lock for lock in holder.keys}
+    if key is None and len(running) > 1:
+        raise CoordError(
+            f"Job {name!r} is running for {len(running)} keys, such as {', '.join(map(repr, list(running)[:5]))}. "
+            "Nothing was changed. Select one with `coord job cancel NAME --run KEY`."
+        )
+    key = key or next(iter(running))
+    if (lock := running.get(key, key_lock(name, key))) not in holder.keys:
+        raise CoordError(f"Job {name!r} is not running for key {key!r}. Nothing was changed.")
+    value, revision = store.read(path := record_path(name, key), False)
+    run = read_run(path, value, revision)
+    return lock, holder.keys[lock], Record(run, path, value) if run is not None and run.belongs_to(holder) else None
 
 
 def remove(store: JobStore, name: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from coord._consensus.wire.job_summary import job_of, number_in
 from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
-from coord._features.jobs.records import FAILED, RAN, RESTING, RETRY_SECONDS
+from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
 from coord.errors import Conflict
 
@@ -75,7 +75,13 @@ class RunRecorder:
             update.revisions[self._period.path] = revision
         if extra is not None:
             update = update._replace(revisions=update.revisions | extra.revisions, puts=update.puts + extra.puts)
-        self._store.commit(update, fenced=True)
+        try:
+            self._store.commit(update, fenced=True)
+        except Conflict as conflict:
+            newest = NEWEST + self._period.name
+            if conflict.key != newest or self._store.read(newest, True)[1] == update.revisions[newest]:
+                raise
+            self.end(failure, now, revision, extra)  # a parallel run has started another period
 
     def _check(self) -> rules.Check:
         return rules.check(self._period, self._store.read, self._store.now(), self._key_use)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -25,6 +26,11 @@ RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW, PAUSED = "ran", "busy", "resting", "given
 
 #: The defaults of `keep` and `retry`.
 KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
+#: After an outage, the worker of an interrupted run has this many session TTLs to acquire the job's lock again. Its
+#: old session and the default lock-delay can use up two of them.
+SURVIVOR_TTLS = 3
+#: The TTL of the keys at `ended_paths`.
+ENDED_SECONDS = 7 * 86_400.0
 #: The maximum size of a period key, in UTF-8 bytes.
 _KEY_BYTES_MAX = 200
 
@@ -48,6 +54,14 @@ def retry_path(name: str, key: str) -> str:
     return RETRY_DELAYS + record_path(name, key).removeprefix(RECORDS)
 
 
+def ended_paths(locks: Iterable[str]) -> list[str]:
+    """Return a config key for each job's lock among `locks`. An operator who takes the lock away writes that key.
+
+    A frozen or partitioned holder cannot otherwise distinguish that from an outage, and would resume its run.
+    """
+    return [f"{RETRY_DELAYS}{lock.removeprefix(LOCK)}/!/ended!" for lock in locks if lock.startswith(LOCK)]
+
+
 def timestamp() -> float:
     """Return the current Unix timestamp, for CLI commands. A coordinator uses `Loop.wall_clock` instead."""
     return time.time()
@@ -61,6 +75,12 @@ def check_duration(what: str, seconds: object) -> None:
         raise ConfigurationError(
             f"{what}={seconds!r} is invalid. Pass None, or a positive number of seconds that is less than a billion."
         )
+
+
+def check_flag(what: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{what}={value!r:.100} is invalid. Pass True or False.")
+    return value
 
 
 def check_due(name: str, due: object) -> datetime | None:

@@ -115,6 +115,10 @@ class Period(NamedTuple):
     trigger: Trigger | None = None
     #: Whether the period key is a due time. See `coord._features.jobs.successes`.
     is_scheduled: bool = False
+    #: Whether the period has a lock of its own, so that other periods may run beside it.
+    has_own_lock: bool = False
+    #: Whether an attempt may continue after an outage. See `coord._features.jobs.resumption`.
+    is_resumable: bool = False
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""
@@ -241,13 +245,17 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         delayed = period._replace(retry=_backoff(period.retry, crashes - 1), backoff=False)
         update = end(delayed, read, previous | {"crashes": crashes, "host": host}, Failure(_CRASHED), now)
         return RunStart(update.puts[-1].value, update)
-    newest, _ = read(NEWEST + period.name, False)
+    newest, newest_revision = read(NEWEST + period.name, False)
     current = _read_newest(period, read, newest)
     record = {"state": RUNNING, "tries": _tries(previous) + 1, "by": by, "began": now, "ended": None, "error": ""}
-    record |= _history(own, current)
+    record |= _history(period, own, current)
     record |= {"explicit": period.explicit, "keep": period.ttl, "host": host, "delay": period.delay(_tries(record))}
     if period.attempts is not None and _tries(record) >= period.attempts:
         record["is_last"] = True  # only for display: a later deployment may allow more attempts
+    if period.has_own_lock:
+        record["own_lock"] = True
+    if period.is_resumable:
+        record["resumable"] = True
     if period.is_scheduled:
         record["last_due"] = successes.latest_in((before[:2] for before in (own, current) if before), now)
     if previous:
@@ -259,6 +267,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         record["triggered_by"] = period.trigger.by
         update = period.trigger.answer(key=period.key, tries=record["tries"])
     update.revisions[period.path] = revision
+    update.revisions.update(_newest_condition(period, newest_revision))
     update.puts.append(Put(period.path, record, ttl))
     if not period.explicit and newest != period.key:
         if current is not None and isinstance(current.value, dict) and current.value.get("was_absent"):
@@ -286,9 +295,54 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
         ended["traceback"] = stored_traceback(failure.traceback)
         if delay:
             puts.append(Put(retry_path(period.name, period.key), _tries(record), delay))
-    newest, _ = read(NEWEST + period.name, False)
-    puts.append(Put(period.path, ended, None if newest == period.key else period.ttl))
-    return Update({}, puts)
+    ended.pop("resumable", None)
+    update = _rewrite(period, read, ended)
+    return update._replace(puts=puts + update.puts)
+
+
+def resume(period: Period, read: Read, record: dict[str, Any], revision: int) -> Update:
+    """Return the update that stores the `record` of a running attempt again, unless it has changed since `revision`."""
+    update = _rewrite(period, read, record)
+    update.revisions[period.path] = revision
+    return update
+
+
+def _rewrite(period: Period, read: Read, record: dict[str, Any]) -> Update:
+    newest, revision = read(NEWEST + period.name, False)
+    put = Put(period.path, record, None if newest == period.key else period.ttl)
+    return Update(_newest_condition(period, revision), [put])
+
+
+def _newest_condition(period: Period, revision: int) -> dict[str, int]:
+    """Require the current period if runs are parallel. A record that another run supersedes would lose its TTL."""
+    return {NEWEST + period.name: revision} if period.has_own_lock and not period.explicit else {}
+
+
+def is_unchanged(started: dict[str, Any], stored: object) -> bool:
+    """Return whether `stored` is still the record `started`, with which an attempt began."""
+    if not isinstance(stored, dict):
+        return False
+    return all(stored.get(field) == started.get(field) for field in stored | started if field not in DETAILS)
+
+
+def is_success_of(started: dict[str, Any], stored: object) -> bool:
+    """Return whether `stored` records the success of the attempt that began with the record `started`."""
+    if not isinstance(stored, dict) or stored.get("state") != DONE:
+        return False
+    return all(stored.get(field) == started[field] for field in ("tries", "by", "began"))
+
+
+def displaced(period: Period, read: Read) -> list[dict[str, Any]]:
+    """Return the records of the resumable attempts that a run of `period` would repeat or supersede."""
+    records = [_read_record(period, read, linearizable=True)[0]]
+    is_serial = not (period.explicit or period.has_own_lock)
+    if is_serial and (current := _read_newest(period, read, read(NEWEST + period.name, False)[0])):
+        records.append(current.value)
+    return list(filter(is_resumable, records))
+
+
+def is_resumable(record: object) -> bool:
+    return isinstance(record, dict) and record.get("state") == RUNNING and record.get("resumable") is True
 
 
 def retry_delay(period: Period, read: Read, host: str | None) -> tuple[int, float]:
@@ -390,7 +444,7 @@ def _read_newest(period: Period, read: Read, newest: object) -> _StoredRecord | 
     return _StoredRecord(path, value, revision) if revision else None
 
 
-def _history(*before: _StoredRecord | None) -> dict[str, Any]:
+def _history(period: Period, *before: _StoredRecord | None) -> dict[str, Any]:
     """Return the fields that a new run inherits from the records `before`: the last success and the failure count.
 
     These records are about to be replaced or to expire.
@@ -402,8 +456,11 @@ def _history(*before: _StoredRecord | None) -> dict[str, Any]:
     is_comparable = runs[0].success or not runs[0].summary.last_success
     best = max(runs, key=lambda run: run.success) if is_comparable else runs[0]
     since = [run.summary for run in runs if run.summary.last_success == best.summary.last_success]
-    # The caller holds the job's lock, so a run that is still recorded as running was interrupted.
-    failures = max(summary.failures + (summary.state == RUNNING) for summary in since)
+    # A run that is still recorded as running was interrupted, if the caller holds its lock.
+    failures = max(
+        summary.failures + (summary.state == RUNNING and (not period.has_own_lock or summary.key == period.key))
+        for summary in since
+    )
     return {"last_success": best.summary.last_success or None, "failures": failures, "success_revision": best.success}
 
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 from coord._features.callables import Decorated
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs.controls import SCHEDULE_NAMES
-from coord._features.jobs.definition import DECLARED, Schedule, check_flag
+from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.once import JobDecorator, execute
-from coord._features.jobs.records import JobRun
+from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.timer import TIMER, refresh
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError

@@ -11,10 +11,8 @@ from functools import partial
 from typing import Any, Protocol
 
 from coord._client.loop import Loop
-from coord._client.view import LockFacts
-from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.wire.job_state import JobHolder
-from coord._consensus.wire.owner_names import shown
+from coord._consensus.machine.job_selection import RECENT
+from coord._consensus.wire.job_state import JobHolder, holders_by_job
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
@@ -23,6 +21,8 @@ from coord._features.hold import Hold
 from coord._features.jobs.cleanup import commit_start, only_host
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
+from coord._features.jobs.selection import select_records
+from coord._member.jobs import job_holder
 from coord._platform.logs import Log
 from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 
@@ -69,6 +69,9 @@ class JobStore(Protocol):
     def entries(self, prefix: str) -> Iterable[Entry]:
         """Like `items`, but with the revisions."""
 
+    def recent_records(self, prefix: str) -> Iterable[Entry]:
+        """Like `entries` for a prefix of job records, but all except each job's last `RECENT_MAX` may be omitted."""
+
     def delete(self, path: str, revision: int | None = None) -> None: ...
 
     def commit(self, update: Update, *, fenced: bool = False) -> None:
@@ -91,8 +94,8 @@ class CoordinatorStore:
     """A `JobStore` that uses a coordinator. Each run or operation has its own."""
 
     errors: tuple[type[Exception], ...] = (CoordError,)
-    #: The hold that fenced commits require.
-    hold: Hold
+    #: The holds that fenced commits require.
+    holds: list[Hold]
     #: The time on `clock` by which all requests must end.
     deadline = math.inf
 
@@ -154,6 +157,10 @@ class CoordinatorStore:
     def entries(self, prefix: str) -> Iterable[Entry]:
         return (entry_of(*item) for item in self._caller.config_as_of(False, self._time_left()).range(prefix)[1])
 
+    def recent_records(self, prefix: str) -> Iterable[Entry]:
+        config = self._caller.config_as_of(False, self._time_left())
+        return (entry_of(*item) for item in select_records(config, prefix, RECENT))
+
     def delete(self, path: str, revision: int | None = None) -> None:
         self._config.delete(path, revision=revision, timeout=self._time_left())
 
@@ -167,8 +174,8 @@ class CoordinatorStore:
 
     def _commit(self, update: Update, fenced: bool) -> None:
         transaction = self._config.transaction(timeout=self._time_left())
-        if fenced:
-            transaction.require(self.hold)
+        for hold in self.holds if fenced else ():
+            transaction.require(hold)
         for path, revision in update.revisions.items():
             transaction.require_revision(path, revision)
         for put in update.puts:
@@ -182,12 +189,17 @@ class CoordinatorStore:
 
     def holder(self, name: str) -> JobHolder | None:
         self.loop.check()
-        return _holder_in(self._caller.view.lock(LOCK + name, self._time_left()))
+        facts = self._caller.view.lock(LOCK + name, self._time_left())
+        if not facts.holders:
+            return None
+        return self.holders(name).get(name) if facts.holders[0].shared else job_holder(facts.holders[0], facts.time)
 
-    def holders(self) -> dict[str, JobHolder]:
+    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
         self.loop.check()
-        locks = self._caller.view.locks(self._caller.view.lock_names(LOCK), self._time_left())
-        return {name.removeprefix(LOCK): holder for name, facts in locks if (holder := _holder_in(facts))}
+        locks = self._caller.view.locks(self._caller.view.lock_names(LOCK + prefix), self._time_left())
+        return holders_by_job(
+            (name.removeprefix(LOCK), job_holder(hold, facts.time)) for name, facts in locks for hold in facts.holders
+        )
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         return revoke(self._caller, LOCK + name, session, token)
@@ -204,10 +216,3 @@ class CoordinatorStore:
         loop = self._caller.loop
         if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
             listener(path, value, *revisions)
-
-
-def _holder_in(facts: LockFacts) -> JobHolder | None:
-    for hold in facts.holders:
-        held = max(0, facts.time - hold.granted_at) / NANOSECONDS
-        return JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
-    return None

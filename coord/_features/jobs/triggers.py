@@ -17,7 +17,7 @@ from coord._consensus.wire.job_summary import INTERRUPTED, text_in
 from coord._features.jobs.attempts import Attempt, attempts_in
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.records import RUNNING, record_path
-from coord._features.jobs.rules import Put, Trigger, Update
+from coord._features.jobs.rules import Put, Trigger, Update, is_resumable
 from coord._features.jobs.store import JobStore
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
@@ -100,6 +100,7 @@ def _request(store: JobStore, name: str, request: dict[str, Any], deadline: floa
 
 def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: float) -> Attempt:
     path, failing_since, problem = record_path(name, key), math.inf, "it is still running"
+    resumes_by = -math.inf
     while True:
         try:
             # The run has started, so the holder can be read first. The record is then final if the run lost the lock.
@@ -107,7 +108,8 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
             attempt = next((one for one in attempts_in(path, record) if one.number == number), None)
             if attempt is not None and attempt.state != RUNNING:
                 return attempt
-            if attempt is not None and (run := read_run(path, record, revision)) and not run.belongs_to(holder):
+            is_interrupted = (run := read_run(path, record, revision)) and not run.belongs_to(holder)
+            if attempt is not None and is_interrupted and not (is_resumable(record) and store.clock() < resumes_by):
                 return attempt._replace(state=INTERRUPTED)
             # A run that outlives its record's TTL writes the record again when it ends.
             if attempt is None and (revision or holder is None):
@@ -116,6 +118,7 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
             failing_since, problem = math.inf, "it is still running"
         except store.errors as error:
             failing_since, problem = min(failing_since, store.clock()), str(error)
+            resumes_by = store.clock() + _OUTAGE_SECONDS
         if store.clock() >= min(deadline, failing_since + _OUTAGE_SECONDS):
             break
         store.sleep(_POLL_SECONDS)

@@ -16,6 +16,7 @@ from typing import Any
 from coord._client.reads import Read
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.job_selection import SELECTIONS
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import Row, Write
 from coord._consensus.paxos.operations import WRITES, RegisterCall
@@ -59,7 +60,9 @@ ROW_BYTES = 64
 #: effect.
 _CALL_TIMEOUT_FRACTION = 0.8
 #: Queries that read the copy, and wait while the member is loading its first data.
-_READS = frozenset(("revision", "get", "count", "range", "lock", "locks", "leader", "hold", "pins", "sessions"))
+_READS = frozenset(
+    ("revision", "get", "count", "range", "job_records", "lock", "locks", "leader", "hold", "pins", "sessions")
+)
 _GROUP_CHANGES = ("change", "transfer")
 #: The protocol version of 0.4.0, the only release that needs `HoldRecord.alias` to recognize a running job.
 _ALIAS_VERSION = 5
@@ -116,6 +119,8 @@ class QueryService:
         self._held: dict[_Pending, None] = {}
         self._tickets = count()
         self._calls = RegisterCalls()
+        #: The keys of the last "job_records" query by its arguments, if it has further pages.
+        self._selected: dict[object, list[str]] = {}
         #: `drain` has been called.
         self.is_draining = False
         #: The clients that have yet to confirm the announcement of `drain`.
@@ -293,6 +298,25 @@ class QueryService:
         rows, left = found
         return OK, (wanted, left, tuple(rows))
 
+    def _job_records(self, pending: _Pending, prefix: object, selection: object, after: object) -> Reply:
+        if (select := SELECTIONS.get(_text(selection))) is None:
+            return UNSUPPORTED, None
+        store = self._replica.machine.store
+        keys = self._selected.pop((_text(prefix), selection), None)
+        if keys is None or not after:
+            keys = select(store, _text(prefix))
+        rows: list[KeyRow] = []
+        room = PAGE_BYTES
+        for key in keys[bisect_right(keys, _text(after)) :]:
+            if (row := store.row(key)) is None:
+                continue
+            room -= ROW_BYTES + len(key) + len(row[0])
+            if rows and (room < 0 or len(rows) >= ROWS_MAX):
+                self._selected = {(prefix, selection): keys}
+                return OK, (True, tuple(rows))
+            rows.append(key_row(key, row))
+        return OK, (False, tuple(rows))
+
     # ----------------------------------------------------------------------------------------------------------------
     # Locks.
 
@@ -443,6 +467,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "get": QueryService._get,
     "count": QueryService._count,
     "range": QueryService._range,
+    "job_records": QueryService._job_records,
     "lock": QueryService._lock,
     "locks": QueryService._locks,
     "sessions": QueryService._sessions,

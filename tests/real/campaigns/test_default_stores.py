@@ -8,6 +8,7 @@ import subprocess
 import threading
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 
 import pytest
 
@@ -16,14 +17,7 @@ from support.etcd_servers import Etcd
 from support.waiting import MAX_WAIT, until
 from transactions import databases, pgbouncer
 
-# On a busy machine, the restart could outlast the default session_ttl.
-pytestmark = [pytest.mark.slow, pytest.mark.alone]
-
-DOWN_SECONDS = 2
-
-
-class RunRepeated(AssertionError):
-    pass
+pytestmark = pytest.mark.slow
 
 
 def start_postgres(stack, pooler):
@@ -59,37 +53,33 @@ def start_etcd(stack, size):
     return etcd.address, restart
 
 
-login_retry = pytest.mark.xfail(
-    raises=RunRepeated, reason="PgBouncer refuses logins for server_login_retry (15 s), so the sessions expire"
-)
-
-
+@pytest.mark.parametrize("down_seconds", [2, 15, 120])
 @pytest.mark.parametrize(
     ("start", "setup"),
     [
         pytest.param(start_postgres, None, id="postgres"),
-        pytest.param(start_postgres, {}, id="pgbouncer", marks=login_retry),
-        pytest.param(start_postgres, {"pool_mode": "transaction"}, id="pgbouncer-transaction", marks=login_retry),
-        pytest.param(start_postgres, {"server_login_retry": 1}, id="pgbouncer-as-the-guide-advises"),
+        pytest.param(start_postgres, {}, id="pgbouncer"),
+        pytest.param(start_postgres, {"pool_mode": "transaction"}, id="pgbouncer-transaction"),
         pytest.param(start_etcd, 1, id="etcd"),
         pytest.param(start_etcd, 3, id="etcd-cluster"),
     ],
 )
-def test_a_short_restart_loses_no_write_and_repeats_no_run(start, setup):
+def test_an_outage_loses_no_write_and_repeats_no_run(start, setup, down_seconds):
     runs = []
-    finish = threading.Event()
+    finish = {"during": threading.Event(), "after": threading.Event()}
     keys = ["k/B", "k/_", "k/a", "k/é"]  # a language's collation has another order
 
-    def job(due):
-        runs.append(due)
-        finish.wait(5 * MAX_WAIT)
+    def job(name):
+        runs.append(name)
+        finish[name].wait(5 * MAX_WAIT)
 
     def writes(worker):
         with suppress(coord.Unavailable, coord.OutcomeUnknown):
             return worker.config.put("traffic", 1, timeout=0.5)
 
     def keep_writing():
-        end = time.monotonic() + DOWN_SECONDS
+        finish["during"].set()
+        end = time.monotonic() + down_seconds
         while time.monotonic() < end:
             writes(first)
 
@@ -97,15 +87,16 @@ def test_a_short_restart_loses_no_write_and_repeats_no_run(start, setup):
         address, restart = start(stack, setup)
         workers = [stack.enter_context(coord.from_env(endpoints=address, name=name, registry=None)) for name in "ab"]
         first, second = workers
-        stack.callback(finish.set)
+        for event in finish.values():
+            stack.callback(event.set)
         for key in keys:
             first.config[key] = 1
         with first.lock("lock", timeout=MAX_WAIT) as hold:
             token = hold.token
         for worker in workers:
             # No further due time follows during the test.
-            scheduled = worker.schedule("job", "0 0 29 2 *", immediately=True)(job)
-        until(lambda: runs, "the run starts")
+            jobs = [worker.schedule(name, "0 0 29 2 *", immediately=True)(partial(job, name)) for name in finish]
+        until(lambda: len(runs) == 2, "the runs start")
 
         restart(keep_writing)
 
@@ -113,7 +104,8 @@ def test_a_short_restart_loses_no_write_and_repeats_no_run(start, setup):
         assert second.config.keys("k/", linearizable=True) == keys
         with second.lock("lock", timeout=MAX_WAIT) as hold:
             assert hold.token > token
-        finish.set()
-        until(scheduled.last_success, "a run is recorded", interval=0.2)
-        if len(runs) > 1:
-            raise RunRepeated(runs)
+        until(jobs[0].last_success, "the finished run is recorded", interval=0.2)
+        until(second.lock("once:after").locked, "the other run has its lock", interval=0.2)
+        finish["after"].set()
+        until(jobs[1].last_success, "the other run is recorded", interval=0.2)
+        assert sorted(runs) == ["after", "during"]

@@ -180,3 +180,25 @@ def test_stop_from_a_job_keeps_its_lock_and_lets_no_job_begin(here, connect, nam
     with pytest.raises(coord.ClosedError):
         report()
     forker.expire(session)
+
+
+def test_keys_with_their_own_locks_run_in_parallel_and_each_once(here, other, name):
+    started = []
+    may_end = threading.Event()
+    keys = ["order/1", "é" * 100]
+
+    def charge(key):
+        started.append(key)
+        return may_end.wait(MAX_WAIT)
+
+    first, second = (each.once(name, lock_per_key=True)(charge) for each in (here, other))
+    runs = [in_thread(first, key=keys[0]), in_thread(second, key=keys[1])]
+    until(lambda: len(started) == 2, "both keys to run")
+    assert [second.run(key=key).outcome for key in keys] == ["busy", "busy"]
+    assert here.once(name, key=keys[1])(charge).run().outcome == "busy"
+    may_end.set()
+    assert [run.result(MAX_WAIT) for run in runs] == [True, True]
+    assert [first.run(key=key).outcome for key in keys] == ["done", "done"]
+    assert sorted(started) == keys
+    with pytest.raises(TypeError, match="no default key"):
+        first()

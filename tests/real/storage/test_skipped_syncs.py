@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import shutil
+import subprocess
 import sys
 import threading
 
@@ -132,3 +133,26 @@ def test_the_directory_stays_locked_after_a_loss_that_cannot_be_recorded(tmp_pat
     assert is_locked(str(data))
     timer.function()
     assert not is_locked(str(data))
+
+
+def after_reboot(data, session_ttl):
+    """Start a worker whose member was killed before a reboot, while it had sessions with that TTL."""
+    with make_node(data):
+        pass
+    (data / MARKER).write_text("another-boot 0")
+    options = coord.Options(default_timeout=MAX_WAIT, session_ttl=session_ttl, session_grace=600)
+    return coord.open(data_dir=data, mode="thread", registry=None, options=options, timeout=MAX_WAIT)
+
+
+def test_jobs_wait_for_the_delay_after_a_reboot(tmp_path):
+    data = tmp_path / "data"
+    command = [sys.executable, "-m", "coord", "once", "run", "cron", "monday", "-d", data, "--", "true"]
+    with after_reboot(data, 10) as here, subprocess.Popen(command) as cron:
+        assert here.once("report", key="monday")(lambda: "sent")() == "sent"
+        assert cron.wait(MAX_WAIT) == 0
+        assert here.config.get("coord/once/cron/monday", linearizable=True)["state"] == "done"
+
+
+def test_a_timeout_limits_the_wait_of_a_job_after_a_reboot(tmp_path):
+    with after_reboot(tmp_path / "data", 300) as here, pytest.raises(coord.Unavailable, match="grants no locks"):
+        here.once("report", key="monday", timeout=0.5)(lambda: None)()

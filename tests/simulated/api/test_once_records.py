@@ -10,6 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 import coord
+from coord._features.callables import Decorated
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import JobSettings, records
@@ -314,7 +315,8 @@ def test_a_wrong_clock_deletes_explicit_keys_of_an_at_most_once_job_only_at_the_
 
 def test_polling_for_obstacles_writes_nothing(start):
     group = start(3)
-    run = JobSettings(caller_of(group["b"]), "report", key="today", attempts=2).new_run("report", "today", False)
+    job = JobSettings(caller_of(group["b"]), "report", key="today", attempts=2)
+    run = job.new_run(Decorated(lambda: None, "once", ()), "report", "today", False)
 
     def poll():
         group.run(1.0)

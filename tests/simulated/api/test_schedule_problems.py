@@ -96,7 +96,7 @@ def test_a_run_that_finishes_during_an_outage_is_not_logged_as_completed(caplog)
     with Group(virtual=True) as group:
         node = group.followers()[0]
 
-        def work():
+        def work(hold):  # with a hold, the attempt cannot be recorded late
             group.partition([node])
             caller_of(node).loop.later(40, group.heal)
 

@@ -84,9 +84,9 @@ class ClientDeployment(Deployment):
         if worker in self.worker_of.values():
             super().pause(self._member_of[worker])
 
-    def resume(self, worker):
+    def resume(self, worker, *, with_member=True):
         self._simulation.resume(self._processes[worker].name)
-        if worker in self.worker_of.values():
+        if with_member and worker in self.worker_of.values():
             super().resume(self._member_of[worker])
 
     def isolate(self, worker):
@@ -94,6 +94,14 @@ class ClientDeployment(Deployment):
         super().isolate(member)
         inside = [member, *(name for name, one in self._workers.items() if self._member_of[one] == member)]
         self._simulation.cut(between(inside, [name for name in self._simulation.names if name not in inside]))
+
+    def drop_frames(self, worker):
+        """Disconnect the worker even from its own member, until `group.heal`."""
+        self._simulation.cut(between([self._processes[worker].name], self.group.names))
+
+    def spawn(self, worker, function):
+        """Call `function` on a new thread of the worker."""
+        self._processes[worker].spawn(function)
 
     def lose_session(self, worker):
         session = self[worker].session.id

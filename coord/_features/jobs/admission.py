@@ -1,0 +1,179 @@
+"""Acquires the locks of a run, and decides for how long a call waits for them. Threads and tasks share these steps.
+
+A run normally holds the job's lock exclusively. With `lock_per_key`, it holds that lock in shared mode, and then the
+lock of its key. The two modes therefore exclude each other, whichever release a worker runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from coord._client.remote.engine import Remote
+from coord._consensus.machine.values import encode_value
+from coord._consensus.wire.job_state import read_run
+from coord._features.calls.caller import Caller
+from coord._features.checks import FOREVER, timeout_seconds
+from coord._features.held_work import is_inside_work
+from coord._features.hold import Hold, end_of
+from coord._features.jobs.records import DONE, LOCK, RUNNING
+from coord._features.jobs.resumption import NewLocks, awaits_survivor
+from coord._features.jobs.rules import Period
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.lock import Lock, abandon, gate_notice
+from coord._member.replica import Replica
+from coord._platform.logs import Log
+from coord.errors import CoordError, Unavailable
+
+_log = Log("coord.jobs")
+
+#: Seconds that a new group may need before it grants locks.
+_READY_SECONDS = 1.0
+#: The longest pause between two attempts.
+_POLL_SECONDS = 1.0
+
+
+class Acquire(NamedTuple):
+    lock: Lock
+    timeout: float
+
+
+class Sleep(NamedTuple):
+    seconds: float
+
+
+#: A function may block until the group responds.
+Step = Acquire | Sleep | Callable[[], Any]
+
+
+class Admission:
+    """One call's attempt to get the locks of its run."""
+
+    def __init__(self, caller: Caller, store: CoordinatorStore, period: Period, new_locks: NewLocks) -> None:
+        self._caller = caller
+        self._store = store
+        self._period = period
+        self._new_locks = new_locks
+        self._locks: list[Lock] = []
+        self._deadline = FOREVER
+        #: After the last step: all holds of the run, or none if the job is busy.
+        self.holds: list[Hold] = []
+
+    def acquire(self, waits: bool, timeout: float | None) -> None:
+        """Perform the `steps` on this thread."""
+        steps = self.steps(waits, timeout)
+        result: object = None
+        with suppress(StopIteration):
+            while True:
+                step = steps.send(result)
+                if isinstance(step, Acquire):
+                    result = step.lock.acquire(timeout=step.timeout)
+                elif isinstance(step, Sleep):
+                    self._store.sleep(step.seconds)
+                else:
+                    result = step()
+
+    def steps(self, waits: bool, timeout: float | None) -> Generator[Step, Any, None]:
+        """Yield the actions to perform, and receive their results. Call `abandon` after an exception.
+
+        `waits` is whether the call waits for another worker's run. `timeout` limits all waits. Raises Unavailable if
+        the group grants no locks, because "busy" would hide that no other worker is running the job either.
+        """
+        self._deadline = self._store.clock() + timeout_seconds(timeout, self._caller.default_timeout)
+        while holds := (yield from self._acquire_all(waits)):
+            if any(map(end_of, holds[:-1])):  # the session ended during the wait for the last lock
+                self.abandon()
+                continue
+            is_after_outage = self._store.loop.engine.own.recovered_at is not None
+            if not (is_after_outage and (yield partial(awaits_survivor, self._caller, self._store, self._period))):
+                self.holds = holds
+                return
+            if not (waits and self._seconds_left()):
+                break
+            self.abandon()
+            yield Sleep(min(_POLL_SECONDS, self._seconds_left()))
+        self.abandon()
+
+    def abandon(self) -> None:
+        """Give up all requests and holds. Idempotent, and never blocks."""
+        for lock in reversed(self._locks):
+            abandon(lock)
+
+    def _acquire_all(self, waits: bool) -> Generator[Step, Any, list[Hold]]:
+        # A run that calls its job for another key must not queue behind an exclusive request, which waits for that run.
+        self._locks = self._new_locks(int(self._period.has_own_lock and is_inside_work()))
+        holds: list[Hold] = []
+        for lock in self._locks:
+            hold = (yield self._wait_for(lock)) if waits else (yield from self._try(lock))
+            if hold is None:
+                if notice := gate_notice(self._caller):
+                    raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
+                if not holds and self._period.explicit and not self._period.is_scheduled:
+                    yield self._warn_if_dropped
+                return []
+            holds.append(hold)
+        return holds
+
+    def _try(self, lock: Lock) -> Generator[Step, Any, Any]:
+        """Acquire `lock` and return the hold, unless that means waiting for a run that the call should skip."""
+        while (hold := (yield Acquire(lock, 0))) is None:
+            delay = self._store.loop.engine.requests.gate.remaining(self._store.clock())
+            if delay and (yield partial(waits_after_restart, self._caller)):
+                if not self._seconds_left():
+                    return None
+                yield Sleep(min(delay, _POLL_SECONDS, self._seconds_left()))
+                continue
+            info = yield lock.describe
+            if not (info.holders or info.waiting or info.delay):
+                return (yield Acquire(lock, _READY_SECONDS))  # a new group briefly refuses even free locks
+            if lock.shared and not (yield self._is_key_handled):
+                return (yield self._wait_for(lock))  # a worker without `lock_per_key` is running another key
+            return None
+        return hold
+
+    def _wait_for(self, lock: Lock) -> Acquire:
+        return Acquire(lock, -1 if self._deadline == FOREVER else self._seconds_left())
+
+    def _seconds_left(self) -> float:
+        return max(0.0, self._deadline - self._store.clock())
+
+    def _is_key_handled(self) -> bool:
+        """Return whether the job's lock was refused because of a run for this call's own key."""
+        store = self._store
+        period = self._period
+        # The holder publishes its key with the lock, because it may not have written its record yet.
+        if (info := self._caller.view.leader_info(LOCK + period.name)) and info.value == encode_value(period.key):
+            return True
+        holder = store.holder(period.name)
+        if (run := read_run(period.path, *store.read(period.path, False))) is None:
+            return False
+        is_interrupted = holder is None and run.summary.state == RUNNING
+        return run.summary.state == DONE or run.belongs_to(holder) or is_interrupted
+
+    def _warn_if_dropped(self) -> None:
+        with suppress(CoordError):
+            if self._is_key_handled():
+                return
+        _log.warning(
+            "Job %r was not run for key %r, because the lock that all of its keys share was in use. This key will "
+            "not run unless you call the job again. To run different keys in parallel, pass lock_per_key=True in all "
+            "workers.",
+            self._period.name,
+            self._period.key,
+        )
+
+
+def waits_after_restart(caller: Caller) -> bool:
+    """Return whether a job waits while the group delays all grants. May block until the group responds.
+
+    On one machine and on PostgreSQL, the delay starts with the first process after a restart. A daily script would be
+    refused every time.
+    """
+    engine = caller.running_loop().engine
+    if isinstance(engine, Remote):
+        is_elastic = "ttl_max" in engine.connection.settings
+    else:
+        is_elastic = isinstance(engine, Replica) and engine.elastic is not None
+    return not is_elastic and len(caller.status().members) <= 1

@@ -1,0 +1,284 @@
+"""Keeps the locks of a run, and acquires them again if an outage ends the session of a worker that survives.
+
+The attempt still counts if its record is unchanged once the locks are held again, because no other worker has then
+started that period. An attempt that may have noticed the loss never counts, because it may have skipped work.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
+from functools import partial
+from typing import Any
+
+from coord._client.lease import LAPSED, REVOKED
+from coord._client.lock_request import GRANTED, LockRequest
+from coord._client.loop import Loop
+from coord._consensus.machine.commands import PRIORITY_MAX
+from coord._features.calls.caller import Caller, CallerVar
+from coord._features.hold import Hold, end_of, give_up, lapse, lease_of, lost_event, request_of
+from coord._features.jobs import rules
+from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.lock import Lock, new_request
+from coord._platform.logs import Log
+from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
+
+_log = Log("coord.jobs")
+
+#: Returns new handles for the locks of a run, given their priority. They must be acquired in that order.
+NewLocks = Callable[[int], list[Lock]]
+
+#: The longest pause between two attempts to resume a run or to record its result.
+_PAUSE_SECONDS = 1.0
+#: The records of this process's latest attempts that will not be resumed, so that its other calls need not wait.
+_FORFEITED: CallerVar[deque[dict[str, Any]]] = CallerVar(lambda: deque(maxlen=100), per_run=True)
+
+
+class HoldState(Enum):
+    #: The run's fenced commits use its latest holds.
+    HOLDING = auto()
+    #: The locks were lost, and have been requested again.
+    REGAINING = auto()
+    #: The attempt can no longer record anything.
+    ENDED = auto()
+
+
+class RunHolds:
+    """The holds of one run. Any thread may call the methods, which do not block unless they say so."""
+
+    def __init__(
+        self, caller: Caller, store: CoordinatorStore, period: rules.Period, new_locks: NewLocks, holds: list[Hold]
+    ) -> None:
+        self._caller = caller
+        self._store = store
+        self._period = period
+        self._new_locks = new_locks
+        #: The latest holds, which may not be granted yet. `resume` passes this list to the store.
+        self._latest = holds
+        store.holds = holds
+        #: The hold that the job's function receives.
+        self.first = holds[-1]
+        #: Whether an operator or the time limit has ended the run.
+        self.is_revoked = False
+        #: Whether `resume` has found that the group recorded the attempt's success, and only its response was lost.
+        self.is_recorded = False
+        self._has_ended = False
+        self._forfeited = _FORFEITED.get(caller)
+        self._is_noticed = not period.is_resumable
+        self._is_cancellable = False
+        self._record: dict[str, Any] = {}
+        self._on_revoked: Callable[[], None] = lambda: None
+        self._changed = store.loop.event()
+
+    @property
+    def state(self) -> HoldState:
+        latest = self._latest
+        # A hold also ends without `_on_lost` if the function releases it, or if it is lost before `watch`.
+        if self._has_ended or (any(map(end_of, latest)) and latest is self._latest):
+            return HoldState.ENDED
+        return HoldState.HOLDING if latest is self._store.holds else HoldState.REGAINING
+
+    @property
+    def hold(self) -> Hold:
+        """The exclusive hold under which the run last started or resumed."""
+        return self._store.holds[-1]
+
+    @property
+    def may_resume(self) -> bool:
+        return not (self._has_ended or self._is_noticed)
+
+    def watch(self, record: dict[str, Any], on_revoked: Callable[[], None]) -> None:
+        """Start to handle losses. The attempt has stored `record`. `on_revoked` is called on a thread of its own."""
+        self._record = record
+        self._on_revoked = on_revoked
+        self._watch_latest()
+
+    def notice_loss(self) -> None:
+        """Record that the job's function may know of a lost lock."""
+        self._is_noticed = True
+
+    @contextmanager
+    def cancellable(self) -> Iterator[None]:
+        """Mark a block whose task is cancelled if the first hold is lost."""
+        self._is_cancellable = True
+        try:
+            yield
+        finally:
+            self._is_cancellable = False
+            if lost_event(self.first).is_set():
+                self.notice_loss()
+
+    def check(self) -> None:
+        """Raise LockLost unless the attempt may record its result now."""
+        if self._is_noticed and self.hold is not self.first:
+            self.give_up()
+            self.first.check()
+        for hold in reversed(self._store.holds):
+            hold.check()
+
+    def pause(self) -> None:
+        """Block until the holds may have changed, for at most a second."""
+        self._changed.wait(_PAUSE_SECONDS)
+        self._changed.clear()
+
+    def revoke(self) -> None:
+        """Mark the holds as revoked. Call `give_up` to release the locks."""
+        self.is_revoked = True
+        self._forfeit()
+        _mark_lost(self._latest, REVOKED)
+
+    def give_up(self) -> None:
+        """Release the locks in the background. Idempotent."""
+        self._forfeit()
+        for hold in reversed(self._latest):
+            give_up(hold)
+
+    def release(self) -> None:
+        """Release the locks, and block until the group has confirmed that."""
+        if self.state is not HoldState.HOLDING:
+            self.give_up()
+            return
+        self._has_ended = True
+        try:
+            for hold in reversed(self._latest):
+                hold.release()
+        except CoordError as error:
+            if not isinstance(error, NotHeld):  # a loss has its own message
+                _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
+            self.give_up()
+
+    def resume(self) -> None:
+        """Try once to leave the state REGAINING. Blocks until the group responds, and may run on two threads."""
+        if self.state is not HoldState.REGAINING:
+            return
+        try:
+            with suppress(Conflict, LockLost, OutcomeUnknown, QueueFull, Unavailable):
+                self._resume(self._latest)
+        except CoordError as error:
+            self._refuse(f"the group refused a request: {error}")
+
+    def _resume(self, holds: list[Hold]) -> None:
+        period = self._period
+        if self._is_noticed:
+            self._refuse("its function may have noticed the loss")
+            return
+        store = CoordinatorStore(self._caller, loop=self._store.loop)
+        store.holds = holds
+        is_granted = all(hold.held() for hold in holds)
+        stored, revision = store.read(period.path, True)
+        if not rules.is_unchanged(self._record, stored):
+            self.is_recorded = rules.is_success_of(self._record, stored)
+            self._refuse("its record has changed")
+        elif any(store.read(path, False)[1] > revision for path in ended_paths(hold.name for hold in holds)):
+            self._refuse("an operator has ended its session or its hold")
+        elif is_granted:
+            # Listings count a record as running only if it is newer than the grant.
+            store.commit(rules.resume(period, store.read, stored, revision), fenced=True)
+            if holds is self._latest and self.state is HoldState.REGAINING:
+                self._store.holds = holds
+                _log.warning("Job %r has its lock again, and its run for period %r counts.", period.name, period.key)
+
+    def _refuse(self, reason: str) -> None:
+        if self.state is HoldState.REGAINING:
+            self.give_up()
+            if not self.is_recorded:
+                period = self._period
+                _log.warning("The run of job %r for period %r does not count, as %s.", period.name, period.key, reason)
+
+    def _forfeit(self) -> None:
+        """End the attempt without a result."""
+        if not self._has_ended:
+            self._forfeited.append(self._record)
+        self._has_ended = True
+
+    def _watch_latest(self) -> None:
+        """Avoid `Hold.on_lost`, because the callback thread may hang for the same reason as the job."""
+        for hold in self._latest:
+            request_of(hold).lost = partial(self._on_lost, hold)
+
+    # -- on the loop's thread
+
+    def _on_lost(self, hold: Hold, request: LockRequest, reason: str) -> None:
+        if self._has_ended or hold not in self._latest:
+            lapse(hold, reason)
+            return
+        # The state must change first, because other threads read it as soon as they see the loss.
+        self.is_revoked = reason == REVOKED
+        lost = self._latest
+        if self._is_noticed or self._is_cancellable or not self._is_outage(hold, reason):
+            self._forfeit()
+        else:
+            # The priority puts this run before the waiting calls of all releases.
+            locks = self._new_locks(PRIORITY_MAX)
+            self._latest = [new_request(lock, self._store.loop, self._on_answer) for lock in locks]
+        _mark_lost(lost, reason)
+        for other in lost:
+            if other is not hold:
+                give_up(other)
+        if self.is_revoked:
+            on_own_thread(self._store.loop, f"job-cancel {self._period.name}", self._on_revoked)
+        elif self._latest is not lost:
+            self._watch_latest()
+            self._request_next()
+        self._changed.set()
+
+    def _is_outage(self, hold: Hold, reason: str) -> bool:
+        loop = self._store.loop
+        now = loop.clock()
+        # A process that fails its health check is meant to lose its jobs.
+        is_healthy = now < loop.engine.own.beat_by
+        return reason in ("expired", LAPSED) and lease_of(hold).was_interrupted(now) and is_healthy
+
+    def _request_next(self) -> None:
+        loop = self._store.loop
+        unanswered = [request for request in map(request_of, self._latest) if not request.notified]
+        if self._has_ended:  # another thread may have given up only the previous holds
+            self.give_up()
+        elif unanswered:
+            loop.post(partial(loop.engine.requests.acquire, unanswered[0]))
+        else:
+            on_own_thread(loop, f"job-resume {self._period.name}", partial(self._keep_resuming, self._latest))
+
+    def _on_answer(self, request: LockRequest) -> None:
+        if request not in map(request_of, self._latest):
+            return
+        if request.outcome == GRANTED:
+            self._request_next()
+        else:
+            self._refuse(f"its lock was refused: {request.error}")
+            self._changed.set()
+
+    # -- on a thread of its own
+
+    def _keep_resuming(self, holds: list[Hold]) -> None:
+        self.resume()
+        while holds is self._latest and self.state is HoldState.REGAINING:
+            self.pause()
+            self.resume()
+        self._changed.set()
+
+
+def _mark_lost(holds: list[Hold], reason: str) -> None:
+    for hold in holds:
+        if request_of(hold).notified:
+            lapse(hold, reason)
+
+
+def awaits_survivor(caller: Caller, store: CoordinatorStore, period: rules.Period) -> bool:
+    """Return whether a run must not start yet, because the worker of an interrupted run may be reconnecting."""
+    engine = store.loop.engine
+    recovered_at = engine.own.recovered_at
+    if recovered_at is None or store.clock() >= recovered_at + SURVIVOR_TTLS * engine.options.session_ttl:
+        return False
+    forfeited = _FORFEITED.get(caller).copy()
+    displaced = rules.displaced(period, store.read)
+    return any(not any(rules.is_unchanged(own, record) for own in forfeited) for record in displaced)
+
+
+def on_own_thread(loop: Loop, name: str, function: Callable[[], None]) -> None:
+    thread = loop.executor(name)
+    thread.run(function)
+    thread.run(thread.close)

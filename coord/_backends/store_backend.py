@@ -2,13 +2,38 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from enum import Enum, auto
+
 from coord._backends.client import ClientBackend
 from coord._client.loop import Loop
 from coord._features.calls.status import Status
 
 
-class StoreBackend(ClientBackend):
+class Role(Enum):
+    """The changes that a client may make in its store."""
+
+    WRITER = auto()
+    #: Has a session, because keys in PostgreSQL expire only while a session runs. It upgrades nothing.
+    WATCHER = auto()
+    #: Only for etcd: has no session, and writes nothing.
+    READER = auto()
+
+
+class StoreBackend(ClientBackend, ABC):
     """A client of a group without members. Its only address is the store's URL."""
+
+    #: A command sets this before it starts the client.
+    role = Role.WRITER
+
+    @property
+    @abstractmethod
+    def has_created_group(self) -> bool:
+        """Whether the group did not exist when this client started."""
+
+    @abstractmethod
+    def groups(self) -> list[str]:
+        """Return the sorted names of all groups in the store. Blocks, and raises CoordError."""
 
     def _refuse_member_features(self, store: str, instead_of_cluster: str) -> None:
         refused = f"not supported on {store}. Nothing was done."

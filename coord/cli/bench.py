@@ -89,6 +89,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def _connect(args: argparse.Namespace) -> Client:
     if selected(args).store:
+        selected(args).connect().close()  # reports a group that it creates
         return start_client(selected(args).settings(), args.timeout)
     with selected(args).connect() as node:
         status = node.call("status")

@@ -9,6 +9,7 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
+from coord._platform.clock import clock
 from coord._platform.strings import decode
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.json_values import from_json
@@ -72,7 +73,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def get(args: argparse.Namespace) -> int:
-    with selected(args).connect() if args.linearizable else selected(args).read() as client:
+    with selected(args).connect(writes=False) if args.linearizable else selected(args).read() as client:
         return print_entry(args, client.call("get", args.timeout, key=args.key, linearizable=args.linearizable))
 
 
@@ -153,8 +154,12 @@ def ls(args: argparse.Namespace) -> int:
 def watch(args: argparse.Namespace) -> int:
     arguments = {"prefix": args.prefix, "from_revision": args.from_revision, "initial": not args.changes_only}
     try:
-        with selected(args).connect() as client:
-            for event in client.stream("watch", reply_timeout=args.timeout, **arguments):
+        started_at = clock()
+        client, is_new = selected(args).connect_for_watch()
+        arguments["initial"] |= is_new  # all keys of a new group are changes
+        timeout = max(0.0, started_at + args.timeout - clock()) if is_new and args.timeout else args.timeout
+        with client:
+            for event in client.stream("watch", reply_timeout=timeout, **arguments):
                 if args.exact and event["key"] != args.prefix:
                     continue
                 if args.output == "json":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from coord._backends.control.errors import CommandError
@@ -11,6 +12,8 @@ if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
     from coord._backends.settings import Settings
 
+_LISTED_MAX = 20
+
 
 class NoSchema(CommandError):
     """The login works, but coord has never used the database."""
@@ -18,8 +21,11 @@ class NoSchema(CommandError):
     may_create = True
 
 
-def open_database(settings: Settings, *, may_install: bool = False) -> Database:
-    """Connect to the database. Raises NoSchema, or the errors of `coord.connect` without retrying."""
+def open_database(settings: Settings, *, may_install: bool = False, timeout: float | None = None) -> Database:
+    """Connect to the database. Raises NoSchema, or the errors of `coord.connect` without retrying.
+
+    `timeout` shortens the wait for each response during the login.
+    """
     from coord._backends.extras import loading
     from coord.client import Client
 
@@ -31,6 +37,9 @@ def open_database(settings: Settings, *, may_install: bool = False) -> Database:
         from coord._backends.postgres.installation import SchemaMissing
 
     address = parse(str(settings.endpoints))
+    configured = address.parameters["connect_timeout"]
+    if timeout is not None and configured.isdecimal() and timeout < (int(configured) or math.inf):
+        address.parameters["connect_timeout"] = str(max(1, math.ceil(timeout)))
     try:
         return Database(address, settings.group, may_install=may_install)
     except SchemaMissing as missing:
@@ -50,3 +59,10 @@ def no_group(database: Database) -> str:
         f"There is no group {database.group!r} in {database.address.shown}. The first process that connects creates "
         "it. Check --group or COORD_GROUP."
     )
+
+
+def listed_groups(names: list[str]) -> str:
+    """Return a sentence that lists the other groups, for a user who may have mistyped a name."""
+    more = f" and {len(names) - _LISTED_MAX} more" if len(names) > _LISTED_MAX else ""
+    listed = ", ".join(map(repr, names[:_LISTED_MAX]))
+    return f"Other groups: {listed}{more}." if names else "There are no other groups."

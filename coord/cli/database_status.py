@@ -12,7 +12,7 @@ from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.dashboard.problems import grant_delay_text
-from coord.cli.database import no_group, open_database
+from coord.cli.database import listed_groups, no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.status_output import election_lines, problem_lines
 from coord.errors import CoordError
@@ -32,7 +32,7 @@ def summaries(settings: Settings) -> Generator[Summary | CommandError, None, Non
                 while state.last.position:
                     yield _with_problems(summarize(database, state, is_intact), state)
                     state, is_intact = database.load(state)
-                raise CommandError(no_group(database))
+                raise CommandError(f"{no_group(database)} {listed_groups(database.groups())}")
         except (CoordError, CommandError) as error:
             yield CommandError(str(error), exit_code(error))
 

@@ -19,6 +19,7 @@ from coord._backends.discovery import locate
 from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
+from coord._backends.store_backend import Role
 from coord._features.calls.caller import caller_of
 from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
@@ -99,7 +100,7 @@ def _findings(args: argparse.Namespace) -> Iterator[Finding | None]:
 def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
     why = "Every process must reach the group, and the group needs a quorum."
     try:
-        with start_client(settings, None) as client:
+        with start_client(settings, None, Role.READER) as client:
             started_at = clock()
             # Unlike a key, the revision needs no permission.
             revision = caller_of(client).config_as_of(True, None).revision

@@ -16,6 +16,7 @@ from coord._backends.control.protocol import BadControlFrame, ConnectionClosed, 
 from coord._backends.control.requests import ControlRequest
 from coord._backends.control.server import answer_next
 from coord._backends.settings import Settings
+from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -44,10 +45,10 @@ class _CommandBackend(ClientBackend):
         return remote
 
 
-def start_client(settings: Settings, timeout: float | None) -> Client:
+def start_client(settings: Settings, timeout: float | None, role: Role = Role.WRITER) -> Client:
     """Connect to the endpoints in `settings`. Raises the errors of `Client.start`.
 
-    `timeout` is the command's `--timeout`, or None if it has none.
+    `timeout` is the command's `--timeout`, or None if it has none. `role` applies only to etcd and PostgreSQL.
     """
     is_store = settings.store is not None
     # etcd and PostgreSQL reject keys. Those in the environment are for groups with members.
@@ -62,14 +63,21 @@ def start_client(settings: Settings, timeout: float | None) -> Client:
         backend = backend_of(client)
         assert isinstance(backend, ClientBackend)
         backend.is_watched = False
+        if isinstance(backend, StoreBackend):
+            backend.role = role
         return client
 
     return start_within_limit(make, timeout, Options())
 
 
+def start_seconds(timeout: float | None) -> float:
+    """Return how long connecting may take, given the command's `--timeout`."""
+    return _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
+
+
 def start_within_limit(make: Callable[[Options], Client], timeout: float | None, options: Options) -> Client:
     """Start the client that `make` returns. If the group requires a shorter `session_ttl`, retry with a new client."""
-    seconds = _START_SECONDS if timeout is None else max(timeout, _START_SECONDS_MIN)
+    seconds = start_seconds(timeout)
     client = make(options).start(seconds)
     engine = caller_of(client).running_loop().engine
     limit = engine.connection.settings.get("ttl_max", 0) / NANOSECONDS if isinstance(engine, Remote) else 0

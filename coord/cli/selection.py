@@ -128,21 +128,32 @@ class Selection:
         found, sources = _read(*given, "secret", *more, flags=flags)
         return merge({name: found[name] for name in (*given, "secret", "name") if name in found}, sources)
 
-    def connect(self, *, expects_data: bool = False) -> ControlClient:
+    def connect(self, *, writes: bool = True) -> ControlClient:
         """Connect to the member on this machine, or start a client of the endpoints in this process."""
         if not self.endpoints:
             return self.connect_member()
+        from coord.cli import store_groups
         from coord.cli.in_process import InProcessConnection, start_client
 
         settings = self.settings()
-        client = start_client(settings, self.timeout)
-        # Members reject a wrong group name, but a store creates that group. `lock run` must stay quiet under cron.
+        if not self.store:
+            return InProcessConnection.owning(start_client(settings, self.timeout))
+        connection, is_reported = (store_groups.connect if writes else store_groups.read)(settings, self.timeout)
+        # An earlier mistake may have created the default group. `lock run` must stay quiet under cron.
         is_named = self._flags.get("remote_group") or "group" in settings.sources
-        if self.store and not is_named and (expects_data or sys.stderr.isatty()):
+        if not is_named and not is_reported and (not writes or sys.stderr.isatty()):
             with suppress(CoordError):
-                if not len(client.config):
+                if not len(connection.node.config):
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
-        return InProcessConnection.owning(client)
+        return connection
+
+    def connect_for_watch(self) -> tuple[ControlClient, bool]:
+        """Like `connect`, but wait for a missing group instead of creating it. Also return whether it was missing."""
+        if not self.store:
+            return self.connect(), False
+        from coord.cli import store_groups
+
+        return store_groups.watch(self.settings(), self.timeout)
 
     def connect_member(self) -> ControlClient:
         """Connect to the member on this machine, even if COORD_ENDPOINTS is set."""
@@ -173,8 +184,10 @@ class Selection:
 
     def read(self) -> ControlClient:
         """Like `connect`, but fall back to the files of a stopped member. Warn if the data may be outdated."""
+        if self.store:
+            return self.connect(writes=False)
         try:
-            client = self.connect(expects_data=True)
+            client = self.connect()
         except Unreachable:
             from coord.cli.in_process import InProcessConnection
             from coord.cli.stopped import read_directory

@@ -95,7 +95,7 @@ def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source
         summaries = stack.enter_context(closing(database_status.summaries(group.settings())))
         return _Source(([summary] for summary in summaries), database_status.lines, dict)
     if group.endpoints:
-        pollers = [_Poller(stack.enter_context(group.connect()).another)]
+        pollers = [_Poller(stack.enter_context(group.connect(writes=False)).another)]
     else:
         pollers = [_Poller(partial(ControlClient, address)) for address in group.addresses()]
     if group.store == "etcd":

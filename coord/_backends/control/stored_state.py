@@ -1,4 +1,4 @@
-"""A read-only coordinator that serves data from a stopped member's data directory.
+"""A read-only coordinator that serves data from a stopped member's data directory, or from PostgreSQL's tables.
 
 The read operations work on it without modification.
 
@@ -43,6 +43,8 @@ class StoredView:
 
 
 class _StoredCaller(Caller):
+    is_current = False
+
     def config_as_of(
         self,
         linearizable: bool,
@@ -50,17 +52,20 @@ class _StoredCaller(Caller):
         max_age: float | timedelta | None = None,
         min_revision: int | None = None,
     ) -> ConfigReader:
-        if linearizable:
+        if linearizable and not self.is_current:
             self.running_loop()
         return cast(StoredView, self.view).machine.store
 
 
 class StoredCoordinator(Coordinator):
-    """A coordinator that serves non-linearizable reads from the state machine `machine`."""
+    """A coordinator that serves reads from `machine`. They are linearizable only if that state `is_current`."""
 
-    def __init__(self, identity: StoredIdentity, membership: Membership, machine: Machine) -> None:
+    def __init__(
+        self, identity: StoredIdentity, membership: Membership, machine: Machine, *, is_current: bool = False
+    ) -> None:
         caller = _StoredCaller(identity.name, identity.group, Options(), self.status)
         caller.view = cast(GroupView, StoredView(machine))
+        caller.is_current = is_current
         super().__init__(caller)
         self.identity, self.membership, self.machine = identity, membership, machine
 

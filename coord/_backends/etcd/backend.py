@@ -5,23 +5,24 @@ from __future__ import annotations
 import random
 from datetime import timedelta
 from typing import Any, cast
+from urllib.parse import unquote
 
 from coord._backends.etcd import kv
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.engine import EtcdEngine
 from coord._backends.etcd.gateway import Gateway
-from coord._backends.etcd.layout import Layout
+from coord._backends.etcd.layout import ROOT, Layout
 from coord._backends.etcd.report import etcd_report
 from coord._backends.etcd.view import EtcdReader, EtcdView
 from coord._backends.etcd.workers import GatewayWakeups
 from coord._backends.metric_readers import ClientReader
-from coord._backends.store_backend import StoreBackend
+from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features.calls.config_writes import Entry, check_prefix
 from coord._features.calls.status import Status
 from coord._features.config_map import ConfigMap
-from coord.errors import Unsupported
+from coord.errors import Unavailable, Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample
 
@@ -69,6 +70,20 @@ class EtcdBackend(StoreBackend):
         self._caller.running_loop().check()
         return None if self._gateway.all_failed else self._gateway.server
 
+    @property
+    def has_created_group(self) -> bool:
+        return cast(EtcdEngine, self._caller.running_loop().engine).has_created_group
+
+    def groups(self) -> list[str]:
+        names = []
+        request = {**kv.under(ROOT), "limit": 1, "keys_only": True}
+        with cast(EtcdView, self._caller.view).reading(None) as deadline:
+            while found := kv.pairs_of(self._gateway.call("kv/range", request, deadline)):
+                segment = found[0].key.removeprefix(ROOT).partition(b"/")[0]
+                names.append(unquote(segment))
+                request["key"] = kv.under(ROOT + segment + b"/")["range_end"]
+        return sorted(names)
+
     def health(self) -> Health:
         return _EtcdHealth(self._caller, self._caller.group)
 
@@ -82,7 +97,9 @@ class EtcdBackend(StoreBackend):
         wakeups = GatewayWakeups(gateway)
 
         def build(loop: Loop, rng: random.Random) -> EtcdEngine:
-            return EtcdEngine(loop, gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
+            engine = EtcdEngine(loop, gateway, wakeups.poller, self._layout, self._options, self._caller.owner)
+            engine.own.leaving = self.role is Role.READER  # which opens no session
+            return engine
 
         return Loop(self._caller.name, wakeups, build, beat=self._options.keepalive)
 
@@ -90,6 +107,11 @@ class EtcdBackend(StoreBackend):
         return EtcdView(self._caller, loop, self._gateway, self._layout)
 
     def _await_attached(self, loop: Loop, deadline: float) -> bool:
+        if self.role is Role.READER:
+            try:
+                return bool(cast(EtcdView, self._caller.view).probe(deadline))
+            except Unavailable:
+                return False
         return bool(loop.when(lambda: loop.engine.own.is_open or None, deadline))
 
 

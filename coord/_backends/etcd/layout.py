@@ -22,6 +22,8 @@ from coord._consensus.machine.values import decode_value, encode_value
 SESSION, ONE_KEY, OTHER = 1, 2, 3
 _MODULUS = 65_521
 _PACKED = b"msgpack:"
+#: The prefix of all groups.
+ROOT = b"/coord/"
 
 
 class Layout:
@@ -29,7 +31,7 @@ class Layout:
 
     def __init__(self, group: str) -> None:
         self.group = group
-        self.root = b"/coord/" + _segment(group)
+        self.root = ROOT + _segment(group)
         #: Distinguishes the sequencers of different groups in one cluster.
         self.fingerprint = int.from_bytes(blake2b(self.root, digest_size=8).digest(), "big")
         #: See `coord._backends.etcd.epoch`.

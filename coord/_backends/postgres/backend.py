@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import random
+from contextlib import closing
 from typing import cast
 
 from coord._backends.own_process import publish_during
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.connection import Connection
+from coord._backends.postgres.direct import Database
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.link import stall_seconds
 from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import PostgresView
-from coord._backends.store_backend import StoreBackend
+from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.outage import Outage
 from coord._features.calls.status import Status
@@ -54,6 +56,14 @@ class PostgresBackend(StoreBackend):
         assert isinstance(connection, Connection)
         return connection.server if connection.is_open else None
 
+    @property
+    def has_created_group(self) -> bool:
+        return cast(PostgresEngine, self._caller.running_loop().engine).has_created_group
+
+    def groups(self) -> list[str]:
+        with closing(Database(self._address, self._caller.group)) as database:
+            return database.groups()
+
     def health(self) -> Health:
         return PostgresHealth(self._caller, self._caller.group)
 
@@ -77,6 +87,8 @@ class PostgresBackend(StoreBackend):
             )
             engine.own.outage = self._outage
             engine.watch_neighbours()
+            if self.role is not Role.WRITER:
+                engine.forgo_upgrades()
             if self.is_watched:
                 publish_during(loop, engine.own.instance)
             return engine

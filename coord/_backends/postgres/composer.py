@@ -40,6 +40,7 @@ class Composer:
         self._rng = rng
         self._rejections = Rejections(process, applier)
         self.neighbours: Neighbours | None = None
+        self.may_upgrade = True
         # Work for the next request.
         self.outbox = Outbox(lambda: 0, math.inf, process.options.max_batch_bytes)
         self.reads: list[Read] = []
@@ -174,7 +175,7 @@ class Composer:
             recovery = self._applier.state.recovery.position
             commands = self._applier.resolve_doubt() + commands
         body = Body(
-            protocol=self._applier.state.common_protocol(),
+            protocol=self._applier.state.common_protocol() if self.may_upgrade else process.protocol_version,
             supports=NEWEST,
             session=self._renewed_session(),
             ttl=int(ttl * NANOSECONDS),

@@ -9,11 +9,14 @@ import psycopg
 
 from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import Address
-from coord._backends.postgres.body import damaged
-from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read
+from coord._backends.postgres.body import Body, damaged
+from coord._backends.postgres.link import CLAIM_POSITION, CLAIMED, Fetch, Fetched, Page, Read, Row, RowId
 from coord._backends.postgres.login import describe, log_in
+from coord._backends.postgres.neighbours import Neighbours
 from coord._backends.postgres.snapshots import Download
 from coord._backends.postgres.state import LogState
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.state_machine import Machine
 from coord.errors import CoordError, Unavailable
 from coord.options import Options
 
@@ -31,6 +34,11 @@ _FACTS = f"""SELECT current_setting('server_version') AS version, current_settin
     current_setting('synchronous_standby_names') <> '' AS has_standby,
     current_setting('synchronous_commit') AS synchronous_commit, ({schema.FIND_PUBLICATIONS}) AS publications,
     extract(epoch FROM clock_timestamp())::float8 AS time"""
+#: Skips through the primary key, where DISTINCT would read every row.
+_GROUPS = """WITH RECURSIVE found(name) AS (
+    SELECT min(group_name) FROM coord.log UNION ALL
+    SELECT (SELECT min(group_name) FROM coord.log WHERE group_name > name) FROM found WHERE name IS NOT NULL)
+    SELECT json_agg(name) FROM found WHERE name IS NOT NULL"""
 
 
 class Database:
@@ -56,6 +64,26 @@ class Database:
         """Return the server's settings, its Unix time, and the size of the tables of all groups."""
         [[facts]] = self.run(f"SELECT row_to_json(facts) FROM ({_FACTS}) facts")
         return dict(json.loads(facts or b""))
+
+    def groups(self) -> list[str]:
+        """Return the sorted names of all groups."""
+        [[names]] = self.run(_GROUPS)
+        return list(json.loads(names or b"[]"))
+
+    def preview(self, now: float) -> Machine:
+        """Return the state that a new client would see at the Unix time `now`, without appending its first row.
+
+        If no process is running, only that row expires keys, and ends the sessions of this machine's dead processes.
+        """
+        state, _ = self.load()
+        machine = state.machine
+        if state.last.position:
+            [[server_time]] = self.run("SELECT extract(epoch FROM clock_timestamp())")
+            row = RowId(state.last.position + 1, int(float(server_time or 0) * NANOSECONDS))
+            closings = Neighbours(0).closings(machine, 0.0)
+            body = Body(machine.protocol, machine.protocol, 0, 0, int(now * NANOSECONDS), commands=closings)
+            state.apply(Row(row, body.encode()))
+        return machine
 
     def load(self, state: LogState | None = None) -> tuple[LogState, bool]:
         """Return the group's current state, and `Page.is_intact`. The state is empty if the group has no rows.

@@ -84,7 +84,15 @@ class PostgresEngine(EngineBase):
         """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
         self._composer.neighbours = Neighbours(self.own.instance)
 
+    def forgo_upgrades(self) -> None:
+        """Leave the schema and the protocol version as they are."""
+        self._composer.may_upgrade = False
+
     # -- queries, for any thread
+
+    @property
+    def has_created_group(self) -> bool:
+        return self._follower.has_created_group
 
     @property
     def state(self) -> LogState:
@@ -215,7 +223,7 @@ class PostgresEngine(EngineBase):
             return
         if self._lifecycle.may_dial(self.now):
             # A process that knows the group must not create empty tables while a dump is being restored.
-            self._lifecycle.dial(self.freshness.is_blank, self._dialed)
+            self._lifecycle.dial(self.freshness.is_blank and self._composer.may_upgrade, self._dialed)
         elif self._lifecycle.may_send(self.now) and (request := self._next_request()) is not None:
             self.counters.frames_sent += 1
             self._lifecycle.send(request, self.now)

@@ -49,6 +49,7 @@ class Follower:
         self._rebuilt: LogState | None = None
         #: The log is known to have lost rows that `state` includes.
         self.has_diverged = False
+        self.has_created_group = False
         self._needs_epoch = False
 
     def disconnected(self) -> None:
@@ -109,6 +110,7 @@ class Follower:
 
     def _follow(self, page: Page) -> None:
         rebuilt = self._rebuilt
+        self.has_created_group |= page.appended == 1
         for row in page.rows:
             (self._apply if rebuilt is None else rebuilt.apply)(row)
         state = rebuilt or self.state

@@ -172,7 +172,7 @@ def test_the_printed_schema_is_enough_for_a_role_that_cannot_create(postgres, em
     for arguments in [(), ("--role", role), ("--role", role)]:
         script = output("schema", *arguments)
         subprocess.run([*psql, empty_database], input=script, text=True, check=True, timeout=MAX_WAIT)
-    output("put", "k", "v", *at)
+    assert run("put", "k", "v", *at).returncode == 0
     assert output("get", "k", *at) == "v\n"
     assert "--role must have" in error_line(2, "schema", "--role", "")
 

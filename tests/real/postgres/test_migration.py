@@ -11,6 +11,7 @@ import pytest
 
 import coord
 from cli.harness import Process, error_line, output, parsed, run_forked
+from cli.harness import run as run_command
 from coord._backends.postgres import direct, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.link import Read, RowId
@@ -106,7 +107,7 @@ def test_the_group_name_comes_from_the_variable_or_the_backup(old, url, group):
 
 
 def test_an_existing_group_is_refused_with_a_remedy_that_works(old, at, postgres, group):
-    output("put", "k", "v", *at)
+    assert run_command("put", "k", "v", *at).returncode == 0
     before = count_rows(postgres, group)
     message = error_line(1, "snapshot", "restore", old[0], *at)
     assert ("already exists" in message, count_rows(postgres, group)) == (True, before)
@@ -135,14 +136,15 @@ def test_a_worker_that_starts_during_the_restore_sees_the_backup(old, at, postgr
 
     def start_worker_before_commit(database, statements):
         if statements == "COMMIT":
-            workers.append(Process("get", "kept", "--timeout", str(MAX_WAIT), *at))
+            workers.append(Process("delete", "kept", "--timeout", str(MAX_WAIT), *at))
             until(lambda: postgres.ask("SELECT 1 FROM pg_locks WHERE NOT granted"), "the worker's first append")
         return run(database, statements)
 
     monkeypatch.setattr(direct.Database, "run", start_worker_before_commit)
     try:
         output("snapshot", "restore", old[0], *at)
-        assert (workers[0].wait(), workers[0].lines) == (0, ['{"a": 1}'])
+        assert workers[0].wait() == 0  # it fails if the key is absent
+        assert "Created" not in workers[0].errors
     finally:
         for worker in workers:
             worker.end(signal.SIGKILL)

@@ -13,7 +13,9 @@ from support.checkout import ROOT, TESTS
 #: Tests in these paths are long and independent, so they are distributed one by one. The tests of any other file
 #: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
 _INDEPENDENT = (
+    "tests/real/campaigns/test_default_stores.py",
     "tests/real/serving/test_servers.py",
+    "tests/real/upgrade/test_rollback.py",
     "tests/simulated/exhaustive/",
     "tests/simulated/simulation/",
     "tests/simulated/commits/",

@@ -11,6 +11,8 @@ from support.checkout import ROOT
 
 RELEASE_0_3 = "3cc4c0be"
 RELEASE_0_4 = "9e52bd75"
+#: The latest release, to which users must be able to roll back.
+PREVIOUS = "c143d80a"
 
 
 def unpack(commit: str, parent: Path) -> Path:

@@ -2,7 +2,8 @@
 
 Each scenario has its own server, and four busy workers with the default timings. Two of them use PgBouncer. In the
 "newcomer" scenarios, a new process is the first to write after the fault. In the "mixed" scenarios, two workers run
-release 0.4.0. The workers' wall clocks differ by 8 s. "full-disk" needs root.
+release 0.4.0, and in the "previous" scenarios the latest release.
+The workers' wall clocks differ by 8 s. "full-disk" needs root.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from campaigns.parent import call_all
 from postgres.campaign_checks import check_locks, check_writes
 from postgres.campaign_harness import LARGE_VALUES, Deployment
 from postgres.campaign_scenarios import SCENARIOS, add_worker, recover
+from support.releases import PREVIOUS
 from transactions.databases import Postgres
 
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
@@ -32,14 +34,16 @@ def run(name, template, directory):
         make_server(template=template) as server,
         Deployment(server, directory, skew=_SKEW, **LARGE_VALUES) as deployment,
     ):
-        is_mixed = name.startswith("mixed")
+        is_mixed = name.startswith(("mixed", "previous"))
+        if name.startswith("previous"):
+            deployment.older = PREVIOUS
         for pooled, is_older in ((False, is_mixed), (False, False), (True, False), (True, is_mixed)):
             add_worker(deployment, pooled, is_older)
         recover(deployment)
         scenario(deployment)
         recover(deployment)
         releases = {newest for _, newest in call_all(deployment.alive, "protocols")}
-        assert len(releases) == 1 + is_mixed, f"the workers support the protocol versions {releases}"
+        assert len(releases) == 1 + name.startswith("mixed"), f"the workers support the protocol versions {releases}"
         call_all(deployment.alive, "stop_load")
         final, *others = call_all(deployment.alive, "entries")
     assert all(other == final for other in others), "the workers' config maps differ"

@@ -48,15 +48,15 @@ class Link(Proxy):
 class WorkerProcess(ScriptProcess):
     """Runs `postgres.worker.Worker`. All of its connections go through `link`."""
 
-    def __init__(self, name, directory, port, is_pooled, is_older, skew, **settings):
-        self.is_older = is_older
+    def __init__(self, name, directory, port, is_pooled, release, skew, **settings):
+        self.is_older = release is not None
         self.skew = skew
         self.link, self.is_pooled = Link(port), is_pooled
         url = f"postgresql://app@127.0.0.1:{self.link.port}/one?sslmode=disable&gssencmode=disable"
         script = Path(__file__).with_name("worker.py")
         super().__init__(script, name, directory, url=url, directory=str(directory), **settings)
-        if is_older:
-            paths = [str(unpack(RELEASE_0_4, directory)), *filter(None, sys.path)]
+        if release is not None:
+            paths = [str(unpack(release, directory)), *filter(None, sys.path)]
             self.prefix = ["env", f"PYTHONPATH={os.pathsep.join(paths)}"]
 
     def acquire(self, name, **arguments):
@@ -76,6 +76,8 @@ class Deployment(ExitStack):
         `machines` simulated machines. If that is None, each has its own.
         """
         super().__init__()
+        #: The release of the workers that are spawned with `is_older`.
+        self.older = RELEASE_0_4
         self._skew = skew
         self._machines = machines
         self.server, self.directory, self._short_gate, self._options = server, directory, short_gate, options
@@ -100,7 +102,7 @@ class Deployment(ExitStack):
         settings = {"options": {**self._options, **options}, "short_gate": self._short_gate}
         settings["machine"] = len(self.workers) % self._machines if self._machines else len(self.workers)
         skew = -self._skew if len(self.workers) % 2 else self._skew
-        worker = WorkerProcess(name, self.directory, port, pooled, is_older, skew, **settings)
+        worker = WorkerProcess(name, self.directory, port, pooled, self.older if is_older else None, skew, **settings)
         self.callback(worker.close)
         self.workers.append(worker)
         worker.start()

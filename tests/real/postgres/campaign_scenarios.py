@@ -279,4 +279,8 @@ SCENARIOS = {
     "two-primaries": (two_primaries, Postgres),
     "mixed-lost-upgrade": (lost_upgrade, Postgres),
 }
-SCENARIOS |= {f"mixed-{name}": SCENARIOS[name] for name in ("kills", "crashes", "restore", "failover-newcomer")}
+SCENARIOS |= {
+    f"{mix}-{name}": SCENARIOS[name]
+    for mix in ("mixed", "previous")
+    for name in ("kills", "crashes", "restore", "failover-newcomer")
+}

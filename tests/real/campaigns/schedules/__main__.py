@@ -21,7 +21,7 @@ from typing import NamedTuple
 from campaigns.command import Runner, table
 from campaigns.schedules import faults, journal
 from schedules.fleet import Event, Fleet
-from support.releases import RELEASE_0_3, unpack
+from support.releases import PREVIOUS, RELEASE_0_3, unpack
 
 FAULTS: dict[str, Callable[[Fleet], list[Event]]] = {
     "SIGSTOP": partial(faults.freeze, runs=2),
@@ -38,19 +38,21 @@ FAULTS: dict[str, Callable[[Fleet], list[Event]]] = {
 class Scenario(NamedTuple):
     description: str
     kind: str
-    #: The numbers of the machines that run 0.3.0.
+    #: The numbers of the machines that run `release`.
     older: Sequence[int] = ()
+    release: str = RELEASE_0_3
 
 
 SCENARIOS = {
     "sync": Scenario("a function; gunicorn --preload", "gunicorn-preload"),
     "async": Scenario("a coroutine function; uvicorn workers", "gunicorn-asgi"),
     "mixed": Scenario("a function; two of the machines run 0.3.0", "gunicorn", (1, 2)),
+    "previous": Scenario("a function; two of the machines run the previous release", "gunicorn", (1, 2), PREVIOUS),
 }
 
 
 def run(scenario: Scenario, period: float, seconds: float, directory: Path) -> None:
-    releases = {number: unpack(RELEASE_0_3, directory) for number in scenario.older}
+    releases = {number: unpack(scenario.release, directory) for number in scenario.older}
     names = [name for name in FAULTS if name != "blocked event loop" or scenario.kind == "gunicorn-asgi"]
     starts: dict[str, list[Event]] = defaultdict(list)
     lost: dict[str, list[int]] = defaultdict(list)
@@ -86,7 +88,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python tests scheduled",
         description=__doc__,
-        epilog="\n".join(f"{name:7}{scenario.description}" for name, scenario in SCENARIOS.items()),
+        epilog="\n".join(f"{name:10}{scenario.description}" for name, scenario in SCENARIOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help="default: all")

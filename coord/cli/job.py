@@ -14,7 +14,7 @@ from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 
-from coord._backends.control.errors import FAILED, OK
+from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs import operations
 from coord._features.jobs.listing import find_job, list_jobs
@@ -76,7 +76,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "cancel",
         _cancel,
         "end the run in progress",
-        "The run counts as failed, and is retried unless the job is paused.",
+        "The run counts as failed. Unless the job is paused, its schedule or a later call retries it.",
     )
     parser.add_argument("--run", metavar="KEY", help="the key of the run, if the job runs several in parallel")
     add("remove", _remove, "delete the schedule, records and pause of a job that is no longer in the code")
@@ -94,7 +94,7 @@ def _perform(action: _Action, args: argparse.Namespace) -> int:
         check_name(args.name, "job", NAME_BYTES_MAX)
     group = selected(args)
     group.timeout = None  # --timeout is for the run, and must not change how long connecting may take
-    with group.read() if action in (_ls, _show) else group.connect() as client:
+    with group.read() if action in (_ls, _show) else group.connect_existing() as client:
         return action(ControlStore(client, is_local=group.data_dir is not None), args)
 
 
@@ -149,6 +149,9 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
 
 
 def _cancel(store: JobStore, args: argparse.Namespace) -> int:
+    if args.remote_key and not os.path.exists(args.remote_key):
+        # A local member needs no key file, so the command would ignore the flag, and cancel another key's run.
+        raise CommandError("--key names a key file that does not exist. To select a run, pass --run KEY.", USAGE)
     worker, key = operations.cancel(store, args.name, _operator(), args.run)
     return _report(
         args,

@@ -87,7 +87,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 
 def release(args: argparse.Namespace) -> int:
-    with selected(args).connect() as client:
+    with selected(args).connect_existing() as client:
         locks = client.rows("locks", prefix=args.name)
         holders = [holder for lock in locks if lock["name"] == args.name for holder in lock["holders"]]
         if not holders:

@@ -147,6 +147,15 @@ class Selection:
                     complain(f"The default group is empty in {self.store}. To use another, pass --group NAME.")
         return connection
 
+    def connect_existing(self) -> ControlClient:
+        """Like `connect`, for a command that cannot succeed in a new group, and so must not create one."""
+        if self.store:
+            from coord.cli.store_groups import describe_absence
+
+            if absence := describe_absence(self.settings(), self.timeout):
+                raise CommandError(absence)
+        return self.connect()
+
     def connect_for_watch(self) -> tuple[ControlClient, bool]:
         """Like `connect`, but wait for a missing group instead of creating it. Also return whether it was missing."""
         if not self.store:

@@ -73,7 +73,7 @@ def _served_text(work: str, held: list[str]) -> str:
 
 
 def end(args: argparse.Namespace) -> int:
-    with selected(args).connect() as client:
+    with selected(args).connect_existing() as client:
         found = [row for row in sessions(client) if args.who in (row["owner"], row["session"])]
         if not found:
             raise CommandError(f"No session matches {args.who!r}. `coord session ls` lists the sessions.", FAILED)

@@ -55,9 +55,7 @@ def watch(settings: Settings, timeout: float | None) -> tuple[ControlClient, boo
     deadline = math.inf if timeout is None else clock() + timeout
     has_waited = False
     while True:
-        connection, absence = _open(settings, timeout, with_state=False)
-        connection.close()
-        if not absence:
+        if not (absence := describe_absence(settings, timeout)):
             return InProcessConnection.owning(start_client(settings, timeout, Role.WATCHER)), has_waited
         if not has_waited:
             complain(f"{absence} Waiting until a process creates the group.")
@@ -65,6 +63,13 @@ def watch(settings: Settings, timeout: float | None) -> tuple[ControlClient, boo
         if clock() >= deadline:
             raise CommandError("The group was not created within the timeout.", TIMEOUT)
         time.sleep(_POLL_SECONDS)
+
+
+def describe_absence(settings: Settings, timeout: float | None) -> str:
+    """Return a message if the group does not exist, and otherwise ""."""
+    connection, absence = _open(settings, timeout, with_state=False)
+    connection.close()
+    return absence
 
 
 def _open(settings: Settings, timeout: float | None, *, with_state: bool = True) -> tuple[InProcessConnection, str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Callable
 
@@ -25,9 +26,14 @@ def _recent(store: ConfigStore, prefix: str) -> list[str]:
 
 def _sample(store: ConfigStore, prefix: str) -> list[str]:
     """Select all records, or between half of `SAMPLE_MAX` and that many. The selection changes with each write."""
-    keys = store.keys(prefix)
-    step = max(1, -(-len(keys) // SAMPLE_MAX))
-    return keys[store.revision % step :: step]
+    blocks = list(store.key_blocks(prefix))
+    step = max(1, math.ceil(sum(map(len, blocks)) / SAMPLE_MAX))
+    start = store.revision % step
+    keys: list[str] = []
+    for block in blocks:  # joining the blocks would touch every key
+        keys += block[start::step]
+        start = (start - len(block)) % step
+    return keys
 
 
 #: Each function returns sorted config keys that start with the prefix. Any thread may call them.

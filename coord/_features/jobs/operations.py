@@ -120,7 +120,7 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
     running = {known.get(lock, lock.partition(KEY_LOCK)[2]): lock for lock in holder.keys}
     if key is None and len(running) > 1:
         raise CoordError(
-            f"Job {name!r} is running for {len(running)} keys, such as {', '.join(map(repr, list(running)[:5]))}. "
+            f"Job {name!r} is running for {len(running)} keys, including {', '.join(map(repr, list(running)[:5]))}. "
             "Nothing was changed. Select one with `coord job cancel NAME --run KEY`."
         )
     key = key or next(iter(running))

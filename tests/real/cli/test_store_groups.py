@@ -44,6 +44,9 @@ def test_a_mistyped_group_is_reported_and_only_a_write_creates_it(group):
         done = group.run(f"{line} --group {typo}")
         assert f"There is no group {typo!r}" in done.stderr and repr(group.name) in done.stderr, line
         assert done.returncode == 0 or line in LOOKUPS
+    for line in ("job pause j", "lock release l", "session end web"):
+        done = group.run(f"{line} --group {typo}")
+        assert done.returncode == 1 and "There is no group" in done.stderr, line
     group.run(f"doctor --group {typo}")
     assert typo not in backend_of(group.here).groups()
     first, second = (group.run(f"put k v --group {typo}") for _ in range(2))

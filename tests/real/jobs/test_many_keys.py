@@ -83,3 +83,15 @@ def test_no_metric_has_a_key_as_its_label(tmp_path):
     with coord.open(data_dir=tmp_path, registry=registry, options=STEADY, mode="thread") as here:
         charge = here.once("charge", lock_per_key=True)(lambda: until(scrape, "the run is in the metrics"))
         assert "order-" not in charge(key="order-1") + charge(key="order-2")
+
+
+def test_the_command_cancels_only_the_selected_run(here, tmp_path):
+    @here.once("charge", lock_per_key=True)
+    def charge(hold):
+        cancel = "job", "cancel", "charge", "-d", str(tmp_path)
+        flags = ("--key", "order-2"), ("--run", "order-2"), ("--run", "order-1")
+        assert [run(*cancel, *flag).returncode for flag in flags] == [2, 1, 0]
+        until(hold.lost.is_set, "the hold is revoked")
+
+    with pytest.raises(coord.LockLost):
+        charge(key="order-1")

@@ -46,3 +46,13 @@ def test_operations_obey_permissions(restricted_client):  # noqa: F811
         reader.once("report", key="k")(lambda: None).pause()
     with pytest.raises(coord.LockLost):
         job()
+
+
+def test_locks_per_key_and_selections_of_records_obey_the_same_permissions(restricted_client):  # noqa: F811
+    prefixes = ("coord/once/charge/", "coord/once-newest/charge", "coord/once-rests/charge/")
+    client = restricted_client("jobs", "lock=once:charge", *(f"write={prefix}" for prefix in prefixes))
+    assert client.once("charge", lock_per_key=True, on_busy="wait")(lambda: True)(key="1")
+    store = CoordinatorStore(caller_of(client))
+    assert [entry.key for entry in store.recent_records(prefixes[0])] == ["coord/once/charge/1"]
+    with pytest.raises(coord.AuthenticationError):
+        store.recent_records("")

@@ -42,10 +42,10 @@ class Fleet(ExitStack):
         if deployment == "one machine":
             return [{"data_dir": str(self.directory / "data")}] * 3
         peers = dict(zip("abc", free_addresses(), strict=False))
-        hosts = [{"data_dir": str(self.directory / name), "bind": address} for name, address in peers.items()]
+        hosts = [{"name": name, "data_dir": str(self.directory / name), "bind": peers[name]} for name in peers]
         if deployment == "elastic":
             return [host | {"seeds": list(peers.values()), "voters": 3, "expect": 3} for host in hosts]
-        return [host | {"name": name, "peers": peers} for name, host in zip(peers, hosts, strict=True)]
+        return [host | {"peers": peers} for host in hosts]
 
     def start(self, settings, is_new):
         command = [sys.executable, "-c", WORKER, json.dumps(settings), self._journal]
@@ -84,7 +84,7 @@ def test_no_group_adopts_a_protocol_version_that_the_previous_release_lacks():
     assert RELEASES[PREVIOUS] == NEWEST, "see 'A message, log command or file format' in CONTRIBUTING.md"
 
 
-@pytest.mark.parametrize("deployment", ["one machine", *map(slow, ("three hosts", "elastic", *STORES))])
+@pytest.mark.parametrize("deployment", ["one machine", *slow("three hosts", "elastic", *STORES)])
 def test_an_upgrade_and_a_rollback_lose_no_write_and_repeat_no_run(fleet, deployment):
     settings = fleet.settings(deployment)
     workers = [fleet.start(one, is_new=False) for one in settings]

@@ -17,9 +17,7 @@ QUICK = [
     for name in (
         "pure",
         "simulated/api",
-        "simulated/scheduling/test_rules.py",
         "simulated/scheduling/test_takeovers.py",
-        "simulated/simulation/test_scenarios.py",
         "simulated/testing",
         "real/aio/test_lock_blocks.py",
         "real/cli/test_everyday.py",
@@ -34,7 +32,7 @@ if IS_WINDOWS:  # only these tests have been ported
     QUICK = [TESTS / "real/conformance", TESTS / "real/platform"]
 #: The entry points on which the README's command runs the conformance suite: the README's own, and the forms of
 #: `coord.open` that it does not cover.
-QUICK_ENTRY_POINTS = ("from_env", "open", "helper", "fork", "aio-open")
+QUICK_ENTRY_POINTS = ("from_env", "helper", "fork", "aio-open")
 #: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on the newest Python,
 #: except for the quick tests and those with the marker `oldest`.
 NEWEST = [

@@ -40,7 +40,7 @@ def stored_state(url, name):
 
 def test_a_mistyped_group_is_reported_and_only_a_write_creates_it(group):
     typo = group.name + "x"
-    for line in [*READS, *LOOKUPS, "watch --timeout 0.1"]:
+    for line in READS + LOOKUPS:
         done = group.run(f"{line} --group {typo}")
         assert f"There is no group {typo!r}" in done.stderr and repr(group.name) in done.stderr, line
         assert done.returncode == 0 or line in LOOKUPS
@@ -80,6 +80,7 @@ def test_a_watch_waits_for_its_group(group):
     later = group.name + "-later"
     watch = group.start(f"watch --changes-only --group {later}")
     until(lambda: "Waiting until" in watch.errors, "the watch waits")
+    assert later not in backend_of(group.here).groups()
     with coord.connect(group.address, group=later, timeout=MAX_WAIT) as here:
         here.config["first"] = 1
     watch.wait_for("first = 1")

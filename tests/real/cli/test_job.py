@@ -34,6 +34,7 @@ def declare(here, function):
 def test_attempts_are_listed_in_the_order_of_their_revisions(here, workdir, monkeypatch, is_older):
     if is_older:
         monkeypatch.delitem(operations.OPERATIONS, "entries")
+        monkeypatch.delitem(operations.OPERATIONS, "recent_records")
     for key, state, began in ("z", "done", 2e9), ("a", "failed", 1e9):
         here.config[f"coord/once/report/{key}"] = {"state": state, "began": began, "explicit": True}
     job = parsed("job", "show", "report", "-d", str(workdir))

@@ -29,7 +29,7 @@ WATCH = {"close", "closed", "prefix", "__iter__", *PROTOCOLS.values()}
 #: Properties that may block, and so are coroutine functions.
 AWAITED_PROPERTIES = {"ConfigMap.revision", "Counter.value"}
 #: Required parameters that have a default, which is rejected, because a release took them as `**options`.
-DEFAULTED = {"Coordinator.once": "key", "open": "data_dir", "connect": "addresses"}
+DEFAULTED = {"open": "data_dir", "connect": "addresses"}
 
 
 @pytest.fixture(scope="module")
@@ -126,6 +126,8 @@ def test_required_arguments_are_required() -> None:
     for call in (coord.aio.open, coord.aio.connect, lambda: coord.aio.Node().once("job")(job)):
         with pytest.raises(coord.ConfigurationError):
             call()
+    with pytest.raises(TypeError, match="needs a period key"):
+        coord.Node().once("job")
 
 
 def test_released_exceptions_are_importable() -> None:

@@ -18,8 +18,9 @@ leaks.GRACE_SECONDS = 0.5
 pytest_configure = leaks.register
 """
 SUITE = """
-import gc, subprocess, tempfile, threading
+import gc, pathlib, subprocess, tempfile, threading
 import coord, pytest
+from support.waiting import until
 
 kept, never = [], threading.Event()
 
@@ -35,7 +36,9 @@ def test_child():
     kept.append(subprocess.Popen(["sleep", "61"]))
 
 def test_orphan():
-    subprocess.run("sleep 62 &", shell=True)
+    process = pathlib.Path("/proc", subprocess.getoutput("sleep 62 > /dev/null 2>&1 & echo $!"))
+    # During its exec, a process has no environment by which the check could recognize it.
+    until(lambda: (process / "cmdline").read_bytes().startswith(b"sleep") and (process / "environ").read_bytes())
 
 def test_tidy():
     assert kept[0].wait(60) < 0, "the leaked process was killed"

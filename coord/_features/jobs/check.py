@@ -5,13 +5,12 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from coord._client.loop import Loop
 from coord._features.hold import Hold
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JobInvocation
@@ -24,7 +23,6 @@ from coord._features.lock import gate_notice, has_outage
 from coord._features.work import Work, WorkCall
 from coord._platform.gunicorn import recycling_postponed
 from coord._platform.logs import Log
-from coord._platform.threads import Task
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 
 _log = Log("coord.jobs")
@@ -40,17 +38,6 @@ STUCK_MAX = 3
 
 #: Returns whether to log a problem now.
 ReportFilter = Callable[[object], bool]
-
-
-def start_thread(loop: Loop, name: str, work: Task) -> None:
-    """Run `work` on a new thread. At the process's thread limit, the loop repeats the start until it succeeds."""
-    thread = loop.executor(name)
-
-    def run() -> None:
-        with closing(thread):
-            work()
-
-    thread.run(run)
 
 
 class Step(Enum):

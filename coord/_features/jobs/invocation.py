@@ -24,9 +24,10 @@ from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
-from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor, on_own_thread
+from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
@@ -302,7 +303,7 @@ class JobInvocation:
         if (left := deadline - loop.clock()) > BRIEF_WAIT_SECONDS:
             loop.later(min(left, _TIMER_SECONDS), partial(self._enforce, deadline))
         else:
-            on_own_thread(loop, f"job-cancel {self._period.name}", self._exceed_limit)
+            start_thread(loop, f"job-cancel {self._period.name}", self._exceed_limit)
 
     def _exceed_limit(self) -> None:
         self._cancellation = recorded = self._store.loop.event()

@@ -15,13 +15,13 @@ from typing import Any
 
 from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
-from coord._client.loop import Loop
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.hold import Hold, end_of, give_up, lapse, lease_of, lost_event, request_of
 from coord._features.jobs import rules
 from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.threads import start_thread
 from coord._features.lock import Lock, new_request
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
@@ -219,7 +219,7 @@ class RunHolds:
             if other is not hold:
                 give_up(other)
         if self.is_revoked:
-            on_own_thread(self._store.loop, f"job-cancel {self._period.name}", self._on_revoked)
+            start_thread(self._store.loop, f"job-cancel {self._period.name}", self._on_revoked)
         elif self._latest is not lost:
             self._watch_latest()
             self._request_next()
@@ -240,7 +240,7 @@ class RunHolds:
         elif unanswered:
             loop.post(partial(loop.engine.requests.acquire, unanswered[0]))
         else:
-            on_own_thread(loop, f"job-resume {self._period.name}", partial(self._keep_resuming, self._latest))
+            start_thread(loop, f"job-resume {self._period.name}", partial(self._keep_resuming, self._latest))
 
     def _on_answer(self, request: LockRequest) -> None:
         if request not in map(request_of, self._latest):
@@ -276,9 +276,3 @@ def awaits_survivor(caller: Caller, store: CoordinatorStore, period: rules.Perio
     forfeited = _FORFEITED.get(caller).copy()
     displaced = rules.displaced(period, store.read)
     return any(not any(rules.is_unchanged(own, record) for own in forfeited) for record in displaced)
-
-
-def on_own_thread(loop: Loop, name: str, function: Callable[[], None]) -> None:
-    thread = loop.executor(name)
-    thread.run(function)
-    thread.run(thread.close)

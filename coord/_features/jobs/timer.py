@@ -22,7 +22,7 @@ from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.jobs.batching import Batcher
-from coord._features.jobs.check import Finding, ScheduleCheck, Step, start_thread
+from coord._features.jobs.check import Finding, ScheduleCheck, Step
 from coord._features.jobs.crowding import has_room, longest_wait
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.listing import serving_workers
@@ -32,6 +32,7 @@ from coord._features.jobs.records import RETRY_DELAYS
 from coord._features.jobs.rules import Trigger
 from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.threads import start_thread
 from coord._features.jobs.triggers import TRIGGERS, read_trigger
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals

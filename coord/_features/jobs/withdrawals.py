@@ -6,9 +6,10 @@ from collections.abc import Callable
 from functools import partial
 
 from coord._client.loop import Loop
-from coord._features.jobs.check import ReportFilter, start_thread
+from coord._features.jobs.check import ReportFilter
 from coord._features.jobs.definition import Schedule, forget_timetables
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
 from coord.errors import AuthenticationError, CoordError
 

@@ -16,12 +16,13 @@ import hashlib
 import os
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from coord._platform import files
+from coord._platform import file_locks, files
+from coord._platform.descriptors import Descriptors
 from coord.metrics.siblings import STALE_SECONDS
 
 COUNTER_TYPES = ("counter", "histogram", "summary")
@@ -29,6 +30,8 @@ COUNTER_TYPES = ("counter", "histogram", "summary")
 _GAUGES = "gauge_livemostrecent"
 #: Seconds for which the counters of a dead process remain, so that Prometheus scrapes their final values.
 _RETENTION_SECONDS = 600.0
+#: The processes of a node with a stable name share at most this many sets of counter files.
+_SLOTS_MAX = 64
 
 
 def directory() -> Path:
@@ -52,19 +55,32 @@ class NodeFiles:
 
     def __init__(self, group: str, name: str) -> None:
         digest = hashlib.sha256(repr((group, name)).encode()).hexdigest()[:16]
-        self._id = f"coord-{digest}-{os.getpid()}"
+        self._node_id = f"coord-{digest}"
+        self._id = f"{self._node_id}-{os.getpid()}"
         # Later processes continue the counters of a node with a stable name, so those counters never expire.
         self._ends_with_process = name.endswith(f"-{os.getpid()}")
 
-    def counters(self, kind: str) -> closing[Any]:
-        """Open the file for one of `COUNTER_TYPES`."""
+    @contextmanager
+    def counters(self, kind: str) -> Iterator[Any]:
+        """Open a file for one of `COUNTER_TYPES`, for exclusive use. Only add to its values, which may be shared."""
         if self._ends_with_process:
             (directory() / f"{self._id}.alive").touch()
-        path = _path(kind, self._id)
-        if not path.exists():
-            # `_open` would create the file before its header, and older versions of the collector fail on such a file.
-            _make_empty(path)
-        return _open(path)
+        else:
+            # Reuse files, because merging them later would make a concurrent scrape miss counts or see them twice.
+            for slot in range(_SLOTS_MAX):
+                path = _path(kind, f"{self._node_id}-slot{slot}")
+                with ExitStack() as stack:
+                    try:
+                        stack.enter_context(_locked(path.with_suffix(".lock")))
+                        file = stack.enter_context(_open_counters(path))
+                    except (BlockingIOError, PermissionError):
+                        continue  # another process is writing, or another user owns the file
+                    except OSError:
+                        break  # the file system may not support locks
+                    yield file
+                    return
+        with _open_counters(_path(kind, self._id)) as file:
+            yield file
 
     def set_gauges(self, gauges: Mapping[str, float]) -> None:
         """Replace all gauges, and postpone their expiry."""
@@ -106,6 +122,25 @@ def _open(path: Path, *, read_only: bool = False) -> closing[Any]:
     from prometheus_client.mmap_dict import MmapedDict
 
     return closing(MmapedDict(str(path), read_mode=read_only))  # type: ignore[no-untyped-call]
+
+
+def _open_counters(path: Path) -> closing[Any]:
+    if not path.exists():
+        # `_open` would create the file before its header, and older versions of the collector fail on such a file.
+        _make_empty(path)
+    return _open(path)
+
+
+@contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    """Create and lock a file. Raises BlockingIOError if it is already locked."""
+    descriptors = Descriptors()
+    descriptor = descriptors.open(str(path), os.O_RDWR | os.O_CREAT | files.NO_FOLLOW)
+    try:
+        file_locks.lock(descriptor)
+        yield
+    finally:
+        descriptors.close(descriptor)
 
 
 def _keys_in(path: Path) -> set[str]:

@@ -1,9 +1,11 @@
 """With `PROMETHEUS_MULTIPROC_DIR`, each count of a machine is added to the files exactly once."""
 
+import errno
 import os
 import subprocess
 import sys
 import textwrap
+from unittest import mock
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -41,6 +43,40 @@ def test_a_scrape_never_finds_a_counter_file_without_its_header(tmp_path, monkey
     monkeypatch.setattr("prometheus_client.mmap_dict.open", checked_open, raising=False)
     with NodeFiles("coord", "a").counters("counter"):
         assert sizes and all(sizes)
+
+
+def test_a_takeover_continues_the_counters_without_adding_files(counted_holds, tmp_path):
+    program = """
+        import time, coord
+        from prometheus_client import REGISTRY
+        labels = dict(group="coord", node="a", name="x")
+        with coord.open("a", data_dir="data") as here:
+            with here.lock("x"):
+                pass
+            while REGISTRY.get_sample_value("coord_named_lock_hold_seconds_count", labels) != {}:
+                time.sleep(0.02)
+    """
+    assert counted_holds(program.format(1)) == 1
+    for path in list(tmp_path.glob("*slot0.db")):  # earlier releases name their files after the process
+        path.rename(path.with_name(path.name.replace("slot0", "1")))
+    assert [counted_holds(program.format(count)) for count in (2, 3)] == [2, 3]
+    assert len(list(tmp_path.glob("counter_coord-*.db"))) == 2
+
+
+def test_concurrent_writers_of_one_node_use_different_files(tmp_path, monkeypatch):
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    for _ in range(2):
+        with NodeFiles("coord", "a").counters("counter"), NodeFiles("coord", "a").counters("counter"):
+            assert len(list(tmp_path.glob("*.db"))) == 2
+
+
+@pytest.mark.parametrize("code", [errno.ENOLCK, errno.EACCES])
+def test_a_writer_that_cannot_lock_uses_its_own_file(tmp_path, monkeypatch, code):
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    monkeypatch.setattr("coord._platform.file_locks.lock", mock.Mock(side_effect=OSError(code, "refused")))
+    with NodeFiles("coord", "a").counters("counter"):
+        (path,) = tmp_path.glob("*.db")
+    assert path.stem.endswith(f"-{os.getpid()}")
 
 
 def test_a_helper_with_a_port_and_its_worker_do_not_both_write(counted_holds):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from itertools import accumulate
 from operator import attrgetter
 from typing import Protocol
 
@@ -28,10 +29,13 @@ from coord._consensus.wire.job_state import (
 )
 from coord._consensus.wire.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
 from coord._consensus.wire.owner_names import shown
+from coord._platform.gil import yield_gil
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.
 _DECODED_MAX = 4096
+#: Seconds to wait for another thread's scan. A signal handler may have interrupted that thread.
+_BUSY_SECONDS = 5.0
 
 
 class _JobBlock:
@@ -56,33 +60,47 @@ class JobIndex:
         #: By first key.
         self._blocks: dict[str, _JobBlock] = {}
         #: The steps that remain of the current scan, and the store's revision when that scan started.
-        self._scan: Iterator[bool] = iter(())
+        self._scan: Iterator[int] = iter(())
         self._revision = 0
         self._latest: list[StoredRun] = []
 
-    def latest_runs(self) -> list[StoredRun]:
-        """Advance the scan unless another thread is already doing so, then return the last complete scan's result."""
-        if self._updating.acquire(blocking=False):
+    def latest_runs(self, *, complete: bool = False) -> list[StoredRun]:
+        """Advance the scan unless another thread is already doing so, then return the last complete scan's result.
+
+        complete: block until the result is current. Never set this on the event loop.
+        """
+        if self._updating.acquire(timeout=_BUSY_SECONDS if complete else 0):
             try:
-                if not next(self._scan, False) and self._revision != self._store.revision:
-                    self._revision, self._scan = self._store.revision, self._steps()
-                    next(self._scan, False)
+                if self._advance(complete) and self._revision != self._store.revision:
+                    self._revision = self._store.revision
+                    self._scan = self._steps()
+                    self._advance(complete)
             finally:
                 self._updating.release()
         return self._latest
 
-    def _steps(self) -> Iterator[bool]:
-        """Scan all records and update the result. Yield each time the decoding limit for one call is reached."""
-        blocks, decoded = {}, 0
+    def _advance(self, complete: bool) -> bool:
+        """Continue the current scan, and return whether it has finished."""
+        for decoded in accumulate(self._scan):
+            if complete:
+                yield_gil()
+            elif decoded >= _DECODED_MAX:
+                return False
+        return True
+
+    def _steps(self) -> Iterator[int]:
+        """Scan all records and update the result. After decoding a block, yield its number of records."""
+        blocks = {}
+        has_changed = False
         for keys in self._store.key_blocks(RECORDS):
-            block, rows = self._blocks.get(keys[0]), self._store.packed_rows(keys)
+            block = self._blocks.get(keys[0])
+            rows = self._store.packed_rows(keys)
             if block is None or (block.keys, block.rows) != (keys, rows):
-                if decoded >= _DECODED_MAX:
-                    yield True
-                    decoded = 0
-                block, decoded = _JobBlock(keys, rows), decoded + len(keys)
+                block = _JobBlock(keys, rows)
+                has_changed = True
+                yield len(keys)
             blocks[keys[0]] = block
-        if decoded or len(blocks) != len(self._blocks):
+        if has_changed or len(blocks) != len(self._blocks):
             self._blocks, self._latest = blocks, _merge(blocks.values())
 
 
@@ -96,13 +114,16 @@ class JobMember(Protocol):
     def group_time(self) -> int: ...
 
 
-def job_summaries(replica: JobMember, now: float) -> list[JobSummary]:
-    """Return the state of each job, the most recently active first. Any thread may call this, and it never waits.
+def job_summaries(replica: JobMember, now: float, *, complete: bool = False) -> list[JobSummary]:
+    """Return the state of each job, the most recently active first. `now` is a Unix timestamp.
 
-    If thousands of records are new, as after a start, reading them takes several calls. Until then, the result is based
-    on the previous scan, and is empty at first. `now` is a Unix timestamp.
+    By default, any thread may call this, and it never waits. If thousands of records are new, as after a start, reading
+    them takes several calls. Until then, the result is based on the previous scan, and is empty at first.
+
+    complete: block until all records are read. Never set this on the event loop.
     """
-    runs, holders = replica.job_index.latest_runs(), job_holders(replica)
+    runs = replica.job_index.latest_runs(complete=complete)
+    holders = job_holders(replica)
     jobs: list[JobSummary | None] = []
     for run in runs:
         job: JobSummary | None = run.summary

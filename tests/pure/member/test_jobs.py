@@ -281,6 +281,20 @@ def test_a_call_decodes_a_bounded_number_of_records_and_only_changed_blocks(memb
     assert member.history() == (succeeded, 1)
 
 
+@pytest.mark.parametrize("has_partial_scan", [False, True])
+def test_a_complete_call_reads_all_records_without_blocking_the_loop(member, monkeypatch, has_partial_scan):
+    seen_by_loop = []
+    monkeypatch.setattr(jobs, "_DECODED_MAX", 200)
+    monkeypatch.setattr(jobs, "yield_gil", lambda: seen_by_loop.append(job_summaries(member, 0)))
+    for order in range(1000):
+        member.run(f"{order:04}", explicit=True)
+    if has_partial_scan:
+        assert job_summaries(member, 0) == []
+    member.run("0000a", "error", explicit=True)
+    assert [job.failures for job in job_summaries(member, 0, complete=True)] == [1]
+    assert seen_by_loop[0] == []
+
+
 def test_the_summaries_follow_a_snapshot_that_replaces_the_store(member):
     member.run("monday")
     assert member.history() == (2, 0)

@@ -111,6 +111,7 @@ def test_a_member_reports_any_number_of_schedules_within_a_few_calls(monkeypatch
     monkeypatch.setattr(schedules, "_DECODED_MAX", 10)
     write(store, {f"coord/schedule/{number}/1": VALUE for number in range(25)})
     assert [len(index.summaries([], 0)) for _ in range(3)] == [10, 20, 25]
+    assert len(ScheduleIndex(store).summaries([], 0, complete=True)) == 25
 
 
 def test_a_member_reuses_its_summaries_only_while_they_are_valid():

@@ -15,6 +15,7 @@ from coord.cli.flags import add_output
 from coord.cli.output import print_json, printable
 from coord.cli.selection import local_defaults
 from coord.cli.subparsers import Subparsers
+from coord.errors import ConfigurationError
 
 _DESCRIPTION = """\
 Use this only if a majority of the members and their disks are permanently lost. It converts the data directory of a
@@ -98,7 +99,16 @@ def _keep_copy(stopped: StoppedDirectory, path: str | None) -> str:
         while os.path.lexists(path):
             number += 1
             path = f"{stopped.path}.before-recovery-{number}"
-    stopped.copy_to(path)
+    try:
+        stopped.copy_to(path)
+    except ConfigurationError as error:
+        if not isinstance(cause := error.__cause__, OSError):
+            raise
+        raise CommandError(
+            f"Cannot create the backup directory {path!r}: {cause.strerror or cause}. Nothing was changed. Pass "
+            "--backup DIR with a new or empty directory that this user can write, outside the data directory.",
+            USAGE,
+        ) from error
     return path
 
 

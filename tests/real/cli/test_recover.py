@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import pty
@@ -407,6 +408,23 @@ def test_the_copy_is_the_member_as_it_was(workdir: Path) -> None:
     # Each time it is a new group, above the one before.
     rows = [parsed("recover", "--dry-run", "-d", each)["last_index"] for each in (copy, f"{copy}-2", directory)]
     assert rows == sorted(set(rows))
+
+
+def test_an_unwritable_parent_directory_names_the_backup_flag(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse_backup(path: str, *arguments: int, **options: int) -> None:  # permissions do not stop root
+        if "before-recovery" in str(path):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        mkdir(path, *arguments, **options)
+
+    directory = str(workdir / "data")
+    member(directory)
+    before = parsed("recover", "--dry-run", "-d", directory)
+    mkdir = os.mkdir
+    monkeypatch.setattr(os, "mkdir", refuse_backup)
+    arguments = ("recover", "--force-new-cluster", "-d", directory, "--yes-i-know", "g 1")
+    assert "Permission denied. Nothing was changed. Pass --backup DIR" in error_line(USAGE, *arguments)
+    assert parsed("recover", "--dry-run", "-d", directory) == before
+    output(*arguments, "--backup", str(workdir / "mine"))
 
 
 def test_unusable_directories_are_rejected(workdir: Path, start_node: StartNode) -> None:

@@ -179,7 +179,13 @@ class RunHolds:
             store.commit(rules.resume(period, store.read, stored, revision), fenced=True)
             if holds is self._latest and self.state is HoldState.REGAINING:
                 self._store.holds = holds
-                _log.warning("Job %r has its lock again, and its run for period %r counts.", period.name, period.key)
+                _log.warning(
+                    "Job %r has its lock again, and its run for period %r counts, even if the function stopped early "
+                    "because of a flag of its own. Give such a function a `hold` parameter and check that hold, so "
+                    "that an interrupted run is repeated.",
+                    period.name,
+                    period.key,
+                )
 
     def _refuse(self, reason: str) -> None:
         if self.state is HoldState.REGAINING:

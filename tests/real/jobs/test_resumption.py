@@ -37,10 +37,11 @@ def lapse(here):
 
 
 @pytest.mark.parametrize("lock_per_key", [False, True])
-def test_a_function_that_outlasts_its_lease_counts(settings, lock_per_key):
+def test_a_function_that_outlasts_its_lease_counts(settings, lock_per_key, caplog):
     with coord.open(**settings) as here:
         job = here.once("job", key="1", lock_per_key=lock_per_key)(lambda: lapse(here))
         assert [job.run().outcome, job.run().outcome] == ["ran", "done"]
+        until(lambda: "stopped early" in caplog.text and "`hold` parameter" in caplog.text, "the risk is logged")
 
 
 def test_a_coroutine_that_has_returned_counts(settings, monkeypatch):

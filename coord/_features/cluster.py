@@ -7,7 +7,6 @@ them out.
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from datetime import timedelta
 
 from coord._client.view import ConsensusView
@@ -16,16 +15,22 @@ from coord._consensus.raft.membership import ADD, DEMOTE, PROMOTE, REMOVE, REPLA
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.status import LeaderChange, Member
 from coord._features.config_map import ConfigMap
-from coord._features.jobs.records import ENDED_SECONDS, ended_paths
-from coord.errors import ConfigurationError, CoordError
+from coord._features.jobs.records import ENDED_SECONDS, ended_paths, not_marked_warning
+from coord._platform.logs import Log
+from coord.errors import ConfigurationError, CoordError, Unsupported
 from coord.transports.address import parse_peer
+
+_log = Log("coord.jobs")
 
 #: How long the request to end a session is stored. Each new leader restarts the session's TTL, which can be 300 s.
 _ENDING_SECONDS = 1200.0
 
 
-def end_session(caller: Caller, session: int, timeout: float | timedelta | None) -> None:
-    """Implement `Cluster.end_session`. The `coord` command also uses it on PostgreSQL, which has no `cluster`."""
+def end_session(caller: Caller, session: int, timeout: float | timedelta | None) -> str | None:
+    """Implement `Cluster.end_session`. The `coord` command also uses it on PostgreSQL, which has no `cluster`.
+
+    Return a warning for the operator if a job of the session may resume.
+    """
     timeout = caller.await_start(timeout)
     loop = caller.running_loop()
     deadline = caller.deadline(loop, timeout)
@@ -34,11 +39,17 @@ def end_session(caller: Caller, session: int, timeout: float | timedelta | None)
     def seconds_left() -> float:
         return max(0.0, deadline - loop.clock())
 
-    with suppress(CoordError):  # ending the session needs fewer permissions, and no room in the config map
+    warning = None
+    try:
         locks = [lock for row in caller.view.sessions(seconds_left() / 2) if row.id == session for lock in row.locks]
         for path in ended_paths(locks):
             config.put(path, True, ttl=ENDED_SECONDS, timeout=seconds_left() / 2)
+    except Unsupported:
+        pass  # an old member cannot list sessions
+    except CoordError as error:  # ending the session needs fewer permissions, and no room in the config map
+        warning = not_marked_warning(error)
     config.put(ending_key(session), True, ttl=_ENDING_SECONDS, timeout=seconds_left())
+    return warning
 
 
 class Cluster:
@@ -137,7 +148,8 @@ class Cluster:
                 f"session={session!r} is invalid. Pass the id of a session as an int. The coord command prints ids in "
                 "hexadecimal, so convert them with int(text, 16)."
             )
-        end_session(self._caller, session, timeout)
+        if warning := end_session(self._caller, session, timeout):
+            _log.warning("Session %016x will end. %s", session, warning)
 
     # -- leadership
 

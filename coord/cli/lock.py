@@ -5,12 +5,12 @@ from __future__ import annotations
 import argparse
 import math
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord._features.jobs.records import ENDED_SECONDS, ended_paths
+from coord._features.jobs.records import ENDED_SECONDS, ended_paths, not_marked_warning
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.init import fork_if_pid_1
@@ -103,11 +103,16 @@ def release(args: argparse.Namespace) -> int:
 def _revoke_all(args: argparse.Namespace, client: ControlClient, holders: list[dict[str, Any]]) -> None:
     if "revoke" not in client.call("status").get("operations", ()):
         raise CommandError("--keep-session needs a member that is newer than coord 0.2.0. Nothing was changed.")
+    warning = None
     for path in ended_paths([args.name]):
-        with suppress(CommandError):  # the revocation needs fewer permissions
+        try:
             client.call("put", args.timeout, key=path, value=True, revision=None, ttl=ENDED_SECONDS)
+        except CommandError as error:  # the revocation needs fewer permissions
+            warning = not_marked_warning(error)
     for holder in holders:
         client.call("revoke", args.timeout, name=args.name, session=holder["session"], token=holder["token"])
+    if warning:
+        complain(warning)
     if args.output == "json":
         print_json(holders)
     else:

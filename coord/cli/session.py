@@ -9,7 +9,7 @@ from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._consensus.security.permissions import ELECTION
 from coord.cli.flags import add_node_arguments, add_timeout
-from coord.cli.output import print_json, printable, report, table
+from coord.cli.output import complain, print_json, printable, report, table
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
@@ -91,7 +91,8 @@ def sessions(client: ControlClient) -> list[dict[str, Any]]:
 def end_all(args: argparse.Namespace, client: ControlClient, rows: list[dict[str, Any]]) -> None:
     """End these sessions, and print the locks that each one holds."""
     for row in rows:
-        client.call("end_session", args.timeout, session=row["session"])
+        if warning := client.call("end_session", args.timeout, session=row["session"]):
+            complain(warning)
     if args.output == "json":
         print_json(rows)
         return

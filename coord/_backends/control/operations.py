@@ -303,8 +303,8 @@ def _sessions(request: ControlRequest, timeout: float) -> None:
 
 
 @_operation("end_session")
-def _end_session(request: ControlRequest, session: str, timeout: float) -> None:
-    end_session(request.caller, int(session, 16), timeout)
+def _end_session(request: ControlRequest, session: str, timeout: float) -> str | None:
+    return end_session(request.caller, int(session, 16), timeout)
 
 
 # ---------------------------------------------------------------------------------------------------------------------

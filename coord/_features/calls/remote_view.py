@@ -73,6 +73,7 @@ from coord.errors import (
     OutcomeUnknown,
     QueueFull,
     Unavailable,
+    Unsupported,
 )
 
 if TYPE_CHECKING:
@@ -177,7 +178,7 @@ class RemoteView(ConsensusView):
         if answer.status == DENIED:
             raise not_allowed(answer.value)
         if answer.status not in (OK, COMPACTED, NOT_LEADER, REFUSED) and not optional:
-            raise CoordError(
+            raise Unsupported(
                 f"Member {remote.connection.member_name!r} cannot answer the {query_name!r} query (status: "
                 f"{answer.status}), because it runs an older release than this client."
             )

@@ -62,6 +62,14 @@ def ended_paths(locks: Iterable[str]) -> list[str]:
     return [f"{RETRY_DELAYS}{lock.removeprefix(LOCK)}/!/ended!" for lock in locks if lock.startswith(LOCK)]
 
 
+def not_marked_warning(error: Exception) -> str:
+    """Return the warning for an operator whose keys at `ended_paths` could not be written."""
+    return (
+        f"Could not mark the holder's job runs as ended: {str(error).rstrip('.')}. The holder still loses the lock, "
+        "but may resume a run if it is frozen or partitioned. Use `coord job cancel`, or stop that process."
+    )
+
+
 def timestamp() -> float:
     """Return the current Unix timestamp, for CLI commands. A coordinator uses `Loop.wall_clock` instead."""
     return time.time()

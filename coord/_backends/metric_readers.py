@@ -53,13 +53,14 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
 
 def with_state(reading: MetricsReading, copy: IndexedState, now: float) -> MetricsReading:
     """Add the metrics that are derived from the replicated state to `reading`. `now` is a Unix timestamp."""
-    jobs, shards = job_summaries(copy, now), copy.shard_index.summaries()
+    jobs = job_summaries(copy, now, complete=True)
+    shards = copy.shard_index.summaries()
     reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
     reading.sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
     locks = list(copy.machine.locks.records())
     return reading._replace(
         jobs=jobs,
-        schedules=copy.schedule_index.summaries(jobs, now),
+        schedules=copy.schedule_index.summaries(jobs, now, complete=True),
         paused=_paused(copy.schedule_index.pauses(), now),
         led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
     )

@@ -16,9 +16,12 @@ from coord._features.calls.caller import Caller
 from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, job_row
-from coord._features.dashboard.problems import find_problems
 from coord._features.jobs.records import timestamp
+from coord._features.problems.find import find_problems, problem_fields, why_outdated
+from coord._member.group_facts import GroupFacts
+from coord._member.member_problems import cannot_commit, why_no_commit
 from coord._member.replica import Replica, member_of
+from coord._member.status import OLD_SECONDS
 from coord._platform.clock import clock
 from coord.errors import CoordError, Unavailable
 
@@ -30,8 +33,6 @@ if TYPE_CHECKING:
 PROBE_SECONDS = 1.0
 #: A loop that has not started an iteration for this many seconds after a call is considered stuck, not just starved.
 _STUCK_SECONDS = 30.0
-#: A member whose state is older than this many seconds is lagging or partitioned.
-_OLD_SECONDS = 10.0
 #: The minimum interval between two new reports, regardless of the number of readers.
 _REPORT_SECONDS = 0.5
 
@@ -93,7 +94,7 @@ class Health(ABC):
         if listing is not None:
             # An outdated listing must not look like a recovery, so its own time applies.
             report = with_failures(report, listing.failures, listing.now, tracebacks=tracebacks)
-        return report | find_problems(report, jobs, self._caller.serving.unserved, problem)
+        return report | problem_fields(find_problems(report, jobs, self._caller.serving.unserved, problem))
 
     def _jobs_report(self) -> str:
         """Return the content of `jobs.json`."""
@@ -120,7 +121,7 @@ class Health(ABC):
             listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
         except Unavailable as error:
             listing, failure = cache.listing, str(error)
-        return report, listing, failure if report["quorum_ok"] else "The group has no quorum."
+        return report, listing, why_outdated(report) or failure
 
     def _cached_report(self) -> dict[str, Any]:
         problem, now = "", clock()
@@ -174,12 +175,12 @@ class MemberHealth(Health):
         replica = member_of(loop)
         if 0 < replica.options.max_clients <= len(replica.service.clients):
             return f"the member cannot accept clients: it has reached max_clients={replica.options.max_clients}"
-        return why_not_accepting(loop) or why_not_ready(replica)
+        return why_not_accepting(loop) or why_not_ready(replica) or _why_stuck(replica.status.facts())
 
     def _why_not_leader(self, loop: Loop) -> str:
         replica = member_of(loop)
         if replica.core.role == LEADER:
-            return "" if replica.status.quorum_ok() else "there is no quorum"
+            return "" if replica.status.has_leader() else "there is no quorum"
         return f"{replica.core.leader} leads" if replica.core.leader else "this member knows of no leader"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
@@ -198,6 +199,15 @@ class ClientHealth(Health):
         """
         super().__init__(caller, group)
         self._view, self._member = view, member
+
+    def ready(self) -> str:
+        deadline = clock() + PROBE_SECONDS
+        if reason := super().ready():
+            return reason
+        try:
+            return _why_stuck(self._view().group_facts(max(0.0, deadline - clock()) / 2))
+        except CoordError:
+            return ""  # a member that is merely slow must not take its clients out of service
 
     def _why_not_ready(self, loop: Loop) -> str:
         connection = self._view().remote.connection
@@ -259,7 +269,7 @@ def why_not_ready(replica: Replica) -> str:
             return ""
         if reason := replica.elastic.why():
             return reason
-    if not replica.status.quorum_ok():
+    if not replica.status.has_leader():
         if replica.core.role == LEADER:
             return "there is no quorum"
         refusal = replica.refusals.reason or next(iter(replica.refusals.from_other_groups.values()), "")
@@ -267,11 +277,15 @@ def why_not_ready(replica: Replica) -> str:
     age = replica.status.age(replica.now)
     return (
         ""
-        if age <= _OLD_SECONDS
+        if age <= OLD_SECONDS
         else f"the member's state is {age:.0f} s old"
         if age < float("inf")
         else "the member is catching up"
     )
+
+
+def _why_stuck(facts: GroupFacts | None) -> str:
+    return why_no_commit(facts) if facts is not None and cannot_commit(facts) else ""
 
 
 def _freshness(listing: Listing | None, problem: str) -> dict[str, Any]:

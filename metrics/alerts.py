@@ -157,8 +157,12 @@ ALERTS = (
         "CoordHookErrors",
         WARNING,
         "0m",
-        f"{increase('coord_hook_errors_total', '10m')} > 0",
-        f"{_NODE} had an exception in an election callback or a shard function.",
+        # Shard functions and earlier releases count their exceptions without a name.
+        f"{increase('coord_election_hook_errors_total', '10m', 'name')} > 0 "
+        f"or on (group, node) {increase('coord_hook_errors_total', '10m')} > 0",
+        f"{_NODE} had an exception in "
+        "{{ if $labels.name }}a hook of election {{ $labels.name }}"
+        "{{ else }}an election callback or a shard function{{ end }}.",
         "Check the node's log for the traceback.",
     ),
     Alert(

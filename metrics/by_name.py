@@ -22,6 +22,7 @@ from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._consensus.wire.shard_layout import PLANNER
 from coord._consensus.wire.shard_summary import is_shard_lock
+from coord._member.vacancies import RETIRED_SECONDS
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord.metrics import names
@@ -32,8 +33,6 @@ _log = Log("coord.metrics")
 
 #: Maximum number of queued events. If a stalled disk delays aggregation, the oldest events are dropped.
 _EVENTS_MAX = 100_000
-#: Seconds for which an election is shown as leaderless after its last leader or candidate. Then it is retired.
-_RETIRED_SECONDS = 3600.0
 
 _OLDEST_HOLD = "coord_named_lock_oldest_hold_seconds"
 #: Maps (kind, event) to the counters to increment and the counter that sums the duration. The keys omit the name.
@@ -42,6 +41,7 @@ _COUNTED: dict[tuple[str, str], tuple[tuple[Key, ...], Key | None]] = {
     (LOCK, events.ENDED): ((("coord_named_lock_hold_seconds", "count"),), ("coord_named_lock_hold_seconds", "sum")),
     (LOCK, events.LOST): ((("coord_named_lock_losses",),), None),
     (ELECTION, events.GRANTED): ((("coord_election_leader_changes",),), None),
+    (ELECTION, events.FAILED): ((("coord_election_hook_errors",),), None),
     **{
         (JOB, result): (
             (("coord_job_runs", result), ("coord_job_duration_seconds", "count")),
@@ -284,7 +284,7 @@ def with_labels(sample: Sample, table: Table, now: float) -> dict[Key, float]:
         for (counted, _), (counts, total) in _COUNTED.items():
             if counted == kind:
                 numbers.update({(key[0], label, *key[1:]): 0 for key in (*counts, total) if key is not None})
-        if kind != ELECTION or now - used < _RETIRED_SECONDS:
+        if kind != ELECTION or now - used < RETIRED_SECONDS:
             numbers.update({(family, label): 0 for family in _ZERO_GAUGES[kind]})
         if ("coord_sessions",) not in sample.gauges:
             numbers.pop(("coord_election_has_leader", label), None)  # it needs a copy of the replicated state

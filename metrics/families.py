@@ -94,7 +94,7 @@ _GAUGES: tuple[tuple[str, str, Callable[[StatusView], float]], ...] = (
         "1 if this member has a leader. On PostgreSQL and etcd, 1 if the database is usable.",
         lambda s: s.leader is not None,
     ),
-    ("coord_raft_quorum_ok", "1 if a quorum is reachable from this member.", lambda s: s.quorum_ok),
+    ("coord_raft_quorum_ok", "1 if this member has a leader that can commit.", lambda s: s.quorum_ok),
     ("coord_raft_term", "Current term.", lambda s: s.term),
     ("coord_raft_commit_index", "Last log index known to be committed.", lambda s: s.commit_index),
     ("coord_raft_applied_index", "Last log index applied to the replicated state.", lambda s: s.applied_index),
@@ -244,9 +244,10 @@ FAMILIES: dict[str, Family] = {
     "coord_up": Family("gauge", "1 if the node is running. A worker reports 0 if its member has stopped reporting."),
     **{name: Family("gauge", help) for name, help, _ in (*_GAUGES, *_VALUE_GAUGES)},
     **{name: Family("gauge", help, merge=operator.add) for name, help, _ in _ACTIVITY_GAUGES},
+    "coord_problem": Family("gauge", "Number of problems of this kind, as `coord status` lists them.", ("kind",)),
     "coord_insecure": Family("gauge", "1 if the member accepts unauthenticated connections from other machines."),
     "coord_raft_role": Family("gauge", "1 for this node's current role, and 0 for all other roles.", ("role",)),
-    "coord_peer_alive": Family("gauge", "1 if the peer has sent a message recently.", ("peer",)),
+    "coord_peer_alive": Family("gauge", "1 if the peer has answered the leader recently.", ("peer",)),
     "coord_peer_lag_entries": Family("gauge", "Number of log entries by which the peer is behind.", ("peer",)),
     "coord_peer_round_trip_seconds": Family("gauge", "Latest round-trip time to the peer. Leader only.", ("peer",)),
     **{name: family for name, (family, _) in (_MEMBER_COUNTERS | _ACTIVITY_COUNTERS).items()},
@@ -281,6 +282,7 @@ FAMILIES: dict[str, Family] = {
     "coord_election_leader_changes": _named(
         ELECTION, "counter", "Number of times a process on this node became the election's leader."
     ),
+    "coord_election_hook_errors": _named(ELECTION, "counter", "Exceptions in the election's hooks on this node."),
     "coord_named_lock_holders": _named(LOCK, "gauge", "Number of lock holders on this node.", merge=operator.add),
     "coord_named_lock_waiters": _named(LOCK, "gauge", "Number of lock waiters on this node.", merge=operator.add),
     # Processes report the time of the grant, so that they need not report again as the hold ages.
@@ -300,7 +302,9 @@ def activity_sample(counters: Counters) -> Sample:
     gauges = {
         (name,): counters.metric_values[key] for name, _, key in _ACTIVITY_GAUGES if key in counters.metric_values
     }
-    return Sample(_counted(_ACTIVITY_COUNTERS, counters), dict(gauges))
+    sample = Sample(_counted(_ACTIVITY_COUNTERS, counters), dict(gauges))
+    sample.gauges.update({("coord_problem", kind): count for kind, count in counters.problems.items()})
+    return sample
 
 
 def client_sample(counters: Counters) -> Sample:

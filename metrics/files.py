@@ -28,7 +28,8 @@ from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
 from coord._platform.files import NO_ATIME, NO_BLOCK, NO_FOLLOW, read_at, write_at
 from coord._platform.ownership import keep_owner
-from coord.metrics.names import Table
+from coord.metrics.families import ELECTION
+from coord.metrics.names import OTHER, Table
 
 _PREFIX = "metrics-"
 _NAMES = f"{_PREFIX}names"
@@ -77,6 +78,15 @@ class MetricsDirectory:
         with suppress(FileNotFoundError), closing(self._open(_NAMES, os.O_RDONLY)) as file:
             return file.read()
         return {}
+
+    def elections(self) -> list[tuple[str, float]]:
+        """Return the elections that have their own series, each with the time of its last use. Ignores read errors."""
+        try:
+            names = self.names()
+        except OSError:
+            return []
+        elections = [(label, used) for (kind, label), (_, used) in names.items() if kind == ELECTION]
+        return [(label, used) for label, used in elections if label != OTHER and "*" not in label]
 
     def update(self, change: Callable[[Table], Table]) -> Table:
         """Implement `coord.metrics.names.Store`. Raises BlockingIOError if another process is updating the table."""

@@ -22,7 +22,7 @@ Table = Mapping[Subject, tuple[int, float]]
 
 #: The label of all names that do not fit.
 OTHER = "other"
-#: Names per node, without `OTHER`. A lock has 8 series, a job 7 (10 with a schedule), and an election 3.
+#: Names per node, without `OTHER`. A lock has 8 series, a job 7 (10 with a schedule), and an election 4.
 CAPS = {LOCK: 50, JOB: 100, ELECTION: 50}
 #: Seconds without use after which a name may be evicted. The limit is long enough for a daily job to keep its series.
 EVICTION_SECONDS = 25 * 3600.0

@@ -130,20 +130,23 @@ const showMore = (id, shown, available, count = available) => shown < available 
 
 /** The tone of each state of a job, worst first. Kinds of problems have the same names. */
 const TONES = {failing: "bad", unserved: "bad", overdue: "bad", paused: "warn", running: "busy", scheduled: "good", idle: "dim"};
-const problemTone = ({kind}) => TONES[kind] ?? (["lock wait", "delayed"].includes(kind) ? "warn" : "bad");
+const problemTone = ({severity}) => severity === "notice" ? "warn" : "bad";
 
 /** Return the link to the row that a problem is about, if the page has that row. */
 function problemLink({kind, name}) {
   if (kind in TONES && data.jobs?.jobs.some(job => job.name === name)) return link("jobs", name);
   if (data.report.failures?.some(failure => workName(failure) === name)) return link("failures", name);
   if (kind === "quorum") return data.report.members?.length ? link("members") : null;
-  const id = {"lock wait": "locks", unserved: "shards"}[kind];
+  const id = {"lock wait": "locks", unserved: "shards", refused: "members", disk: "members", "member down": "members"}[kind];
   return data.report[id]?.some(row => row.name === name) ? link(id, name) : null;
 }
 
+const withCode = text => text.split("`").map((part, place) => place % 2 ? h("code", {}, part) : part);
+
 function problemRow(problem) {
-  const href = problemLink(problem), {kind, name, text} = problem;
-  return h("li", {"data-key": `${kind} ${name}`}, badge(problemTone(problem), kind), h("p", {}, h(href ? "a" : "b", {href}, name), " ", text));
+  const href = problemLink(problem), {kind, name, text, remedy} = problem;
+  return h("li", {"data-key": `${kind} ${name}`}, badge(problemTone(problem), kind),
+    h("p", {}, h(href ? "a" : "b", {href}, name), " ", text, remedy && h("small", {}, withCode(remedy))));
 }
 
 function problemsSection({problems = [], problem_count: count = problems.length}) {
@@ -203,7 +206,7 @@ function nextRun(job) {
   if (job.retry_at) return toned("warn", ["retry ", ahead(job.retry_at)]);
   // A schedule stays overdue after a failure, but its workers continue with the next due time.
   const isContinued = job.workers > 0 && (job.state === "failing" || job.error);
-  if (job.overdue > LATE && !isContinued) return toned("bad", `${duration(job.overdue)} late`, date(job.next));
+  if (job.overdue > LATE && job.state !== "scheduled" && !isContinued) return toned("bad", `${duration(job.overdue)} late`, date(job.next));
   return job.next !== null && ahead(job.next);
 }
 
@@ -369,21 +372,15 @@ const servedText = (work, session, report) => work.replace(/^election (.*)$/s, (
   return `${role} election '${name}'`;
 });
 
-/**
- * The leader exchanges messages with every member. Other members judge each other by their connections, which an older
- * release does not report: then the result is undefined.
- */
-const isInContact = (member, report) => report.role === "leader" || member.name === report.leader;
-const isUp = (member, report) => isInContact(member, report) ? member.alive : member.connected ?? (member.alive || undefined);
+/** The leader's assessment of a member, or undefined if this host does not have it. */
+const conditionOf = (member, report) => new Map(Object.entries(report.health?.assessment?.conditions ?? {})).get(member.name);
 
 function memberCells(member, report) {
-  const up = isUp(member, report);
+  const condition = conditionOf(member, report);
   return [
-    member.name,
-    member.name === report.leader ? toned("good", "Raft leader") : up === false ? toned("bad", "unreachable") : member.voter ? "follower" : "learner",
-    member.name === report.node ? toned("dim", "this member")
-      : isInContact(member, report) ? toned(up ? null : "bad", member.silence === null ? "never" : `${duration(member.silence)} ago`)
-      : up === undefined ? toned("dim", "unknown") : up ? "connected" : toned("bad", "disconnected"),
+    h("span", {}, member.name, member.name === report.node && h("small", {}, "this member")),
+    member.name === report.leader ? "Raft leader" : !member.voter ? "learner" : report.leader ? "follower" : "voter",
+    toned(!condition ? "dim" : condition === "healthy" ? "good" : "bad", condition ?? "unknown"),
     report.role === "leader" ? String(member.lag) : toned("dim", "see Raft leader"),
     member.address,
   ];
@@ -436,7 +433,7 @@ const TABLES = {
     title: "Registers", count: "register_count", columns: ["Name", "Kind", "Version"],
     cells: one => [one.name, one.kind, String(one.version)],
   },
-  members: {title: "Members", columns: ["Member", "Role", "Contact", "Lag", "Address"], cells: memberCells},
+  members: {title: "Members", columns: ["Member", "Role", "Health", "Lag", "Address"], cells: memberCells},
   history: {
     title: "Raft leader history", columns: ["Raft leader", "Term", "Duration", "Reason"],
     cells: (change, report, place) => {
@@ -490,12 +487,15 @@ function chart(values, format) {
 }
 
 function memberFacts(report) {
-  const {members, elastic} = report, states = members.map(member => isUp(member, report));
-  const count = state => states.filter(each => each === state).length, voters = members.filter(member => member.voter).length;
+  const {members, elastic} = report;
+  const assessment = report.health?.assessment;
+  const healthy = members.filter(member => conditionOf(member, report) === "healthy").length;
+  const voters = members.filter(member => member.voter).length;
+  const assessed = text => assessment ? toned(healthy < members.length ? "bad" : null, text) : toned("dim", "unknown");
   return [
-    fact("Raft leader", toned(report.quorum_ok ? null : "bad", report.leader || "none")),
-    fact("Members up", toned(count(false) ? "bad" : null,
-      `${count(true)} of ${states.length}${count(undefined) ? `, ${count(undefined)} unknown` : ""}`)),
+    fact("Raft leader", toned(report.quorum_ok ? null : "bad", report.leader || "none known")),
+    fact("Healthy members", assessed(`${healthy} of ${members.length}`)),
+    fact("Failures tolerated", assessed(assessment?.tolerance < 0 ? "no quorum" : String(assessment?.tolerance))),
     elastic && [
       fact("Voters", toned(voters < elastic.voters ? "bad" : null, `${voters} of ${elastic.voters}`)),
       fact("Learners", String(members.length - voters)),

@@ -53,6 +53,7 @@ from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thre
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.health import why_not_accepting
 from coord.metrics.export import expose, has_application_metrics, load
+from coord.metrics.files import MetricsDirectory
 from coord.metrics.shared import Publisher, SharedSource
 from coord.transports.address import parse_peer
 from coord.transports.base import Transport
@@ -121,6 +122,9 @@ class HostMember(MemberBackend):
         # The counters continue when the member moves to another process, and a move is not an election.
         replica.counters.first_leader_counts = False
         replica.service.readiness = partial(why_not_accepting, loop)
+        # A deployment that drops an election also restarts this member.
+        for election, active_at in MetricsDirectory(directory.path).elections():
+            replica.vacancies.remember(election, active_at)
         lowest = features["seeds"] if self._seeds else OLDEST
         if self.config.voters:
             elastic_member.serve_host(replica, loop, directory, self.group)

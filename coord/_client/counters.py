@@ -138,6 +138,8 @@ class Counters:
     #: Values as of the last scrape. Each scrape refreshes them: see `coord._member.metric_values`.
     metric_values: Mapping[str, float] = field(default_factory=dict)
     round_trips: Mapping[str, float] = field(default_factory=dict)
+    #: The number of problems of each kind. Empty without a `ProblemMonitor`.
+    problems: Mapping[str, int] = field(default_factory=dict)
     #: Events for per-name metrics. `coord.metrics.by_name` replaces this queue with one that has capacity.
     events: deque[Event] = field(default_factory=lambda: deque(maxlen=0))
     #: Called with each job record or timetable that a caller reads or writes, on its thread, if the metrics need them.
@@ -211,7 +213,10 @@ class Counters:
         self.transactions[outcome] += 1
         self.changed()
 
-    def hook_failed(self) -> None:
+    def hook_failed(self, lock: str = "") -> None:
+        """Count an exception in a hook or a shard function. `lock` is the name of the election's lock."""
+        if lock:
+            self.events.append((FAILED, lock, 0.0))
         self.hook_errors += 1
         self.changed()
 

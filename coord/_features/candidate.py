@@ -683,7 +683,7 @@ class Candidate:
             raise
         except BaseException as error:
             self._handle.failures += 1
-            self._attached_loop.engine.counters.hook_failed()
+            self._attached_loop.engine.counters.hook_failed(ELECTION + self.name)
             failed(error)
             return False
         return True

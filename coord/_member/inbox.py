@@ -28,9 +28,11 @@ from coord._consensus.wire.frame import HEADERS_KEPT, BadFrame, Identity, names_
 from coord._consensus.wire.frame_templates import header_key
 from coord._consensus.wire.peer_codec import CachedDecoder, decode
 from coord._consensus.wire.peer_messages import (
+    NO_SESSION,
     AnyMessage,
     ChangeRequest,
     ChangeResponse,
+    HealthReport,
     Introduction,
     Keepalive,
     KeepaliveResponse,
@@ -40,6 +42,7 @@ from coord._consensus.wire.peer_messages import (
     Referral,
     SeedMessage,
 )
+from coord._member.assessments import Assessments
 from coord._member.clients.service import Service
 from coord._member.discovery import Discovery
 from coord._member.elastic.manager import ElasticManager
@@ -74,7 +77,9 @@ class Inbox:
         membership_requests: MembershipRequests,
         registers: Registers,
         elastic: ElasticManager | None,
+        assessments: Assessments,
     ) -> None:
+        self._assessments = assessments
         self._service, self._joining, self._refusals = service, joining, refusals
         self._referrals, self._discovery, self._freshness = referrals, discovery, freshness
         self._membership_requests, self._registers, self._elastic = membership_requests, registers, elastic
@@ -155,7 +160,9 @@ class Inbox:
                 replica.record_unknown_peer(sender)
             self._joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
-            if message.term == replica.core.term and replica.leader_tasks is not None:
+            if message.session == NO_SESSION:
+                self._assessments.on_request(sender, message)
+            elif message.term == replica.core.term and replica.leader_tasks is not None:
                 replica.leader_tasks.record_follower([message.session], sender.name)
                 replica.leader_tasks.renew(
                     message.session, partial(self._freshness.answer_renewal, sender.name, message)
@@ -165,6 +172,8 @@ class Inbox:
             if replica.own.is_pending(message.session, message.number):
                 replica.core.record_cluster_time(sender.name, message.term, message.time)
             replica.own.answered(message.session, message.number, message.alive)
+        elif isinstance(message, HealthReport):
+            self._assessments.on_report(sender, message)
         elif isinstance(message, Introduction):
             self._joining.introduced(sender, message)
             self._referrals.answer(sender, message)

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
-from coord._member.jobs import JobMember
+from coord._consensus.machine.state_machine import Machine
+from coord._member.jobs import JobIndex, JobMember
 from coord._member.schedules import ScheduleIndex
 from coord._member.shards import ShardIndex
+from coord._member.vacancies import Vacancies
+from coord._platform.clock import clock
 
 
 class IndexedState(JobMember, Protocol):
@@ -17,3 +21,21 @@ class IndexedState(JobMember, Protocol):
 
     @property
     def shard_index(self) -> ShardIndex: ...
+
+    @property
+    def vacancies(self) -> Vacancies: ...
+
+
+class IndexedCopy:
+    """Implements `IndexedState` for a state that does not belong to a member."""
+
+    def __init__(self, machine: Machine, group_time: Callable[[], int]) -> None:
+        self.machine = machine
+        self.job_index = JobIndex(machine.store)
+        self.schedule_index = ScheduleIndex(machine.store)
+        self.shard_index = ShardIndex(machine)
+        self.vacancies = Vacancies(machine, clock)
+        self._group_time = group_time
+
+    def group_time(self) -> int:
+        return self._group_time()

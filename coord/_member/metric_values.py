@@ -15,7 +15,6 @@ from coord._member.replica import Replica, member_of
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._consensus.raft.core import Core
 
 
 def metric_values_of(loop: Loop) -> dict[str, float]:
@@ -55,9 +54,8 @@ def metric_values_of(loop: Loop) -> dict[str, float]:
     contact = core.quorum_contact() if core.role == LEADER else core.leader_contact
     if contact > float("-inf"):
         found["leader_contact"] = time.time() - (now - contact)
-    if core.role == LEADER:
-        able = sum(_can_acknowledge(core, name, options.election_timeout[1]) for name in voters)
-        found["failure_tolerance"] = able - majority(len(voters))
+    if core.role == LEADER and (assessment := replica.assessments.current()) is not None:
+        found["failure_tolerance"] = assessment.tolerance
     return {name: float(value) for name, value in (found | _elastic_values(replica)).items()}
 
 
@@ -77,15 +75,6 @@ def _elastic_values(replica: Replica) -> dict[str, float]:
     if replica.core.role == LEADER:
         found["spares"] = len(elastic.spares())
     return found
-
-
-def _can_acknowledge(core: Core, name: str, timeout: float) -> bool:
-    """Return whether the voter `name` has responded to this leader within `timeout` seconds and can write to its disk.
-    A voter with a full disk still responds, so that it can keep serving its clients."""
-    progress = core.progress_of(name)
-    if progress is None:
-        return name == core.name
-    return core.now - progress.contact <= timeout and not progress.disk_slow
 
 
 def round_trips_of(loop: Loop) -> dict[str, float]:

@@ -53,6 +53,7 @@ class PeerMonitor:
         `Transport.set_peers` closes these connections without reporting an event.
         """
         self.connected = {peer for peer in self.connected if addresses.get(peer) == self._addresses.get(peer)}
+        self.denied = {peer: why for peer, why in self.denied.items() if peer in addresses}
         self._addresses = addresses
         self._set_peers(addresses)
 
@@ -62,9 +63,11 @@ class PeerMonitor:
         for event in events:
             if event.kind == UP:
                 self.connected.add(event.peer)
+                self.denied.pop(event.peer, None)
             elif event.kind == DOWN:
                 self.connected.discard(event.peer)
             elif event.kind == GONE:
+                self.denied.pop(event.peer, None)
                 core.peer_gone(self._replica.now, event.peer)
             elif event.kind in (DENIED, INTERRUPTED):
                 self.denied[event.peer] = event.why

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from coord._client.counters import Counters
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.lock_table import HoldRecord, Waiting
+from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Waiting
 from coord._consensus.machine.transaction_table import INTENT, Decision
 from coord._consensus.paxos import fields
 from coord._consensus.paxos.engine import Paxos
@@ -48,6 +48,7 @@ _LISTS = (
     "pauses",
     "shards",
     "elections",
+    "vacant_elections",
     "locks",
     "sessions",
     "transactions",
@@ -63,6 +64,12 @@ class LockView(NamedTuple):
     queue: Sequence[Waiting]
     #: The (session, request) of each holder that caches the lock.
     cached: Container[tuple[int, int]] = ()
+    #: See `LockRecord.timeouts`.
+    timeouts: tuple[int, int] | None = None
+
+    def awaited_since(self) -> float:
+        starts = [one.requested_at for one in self.queue[:_REQUESTS_MAX]]
+        return min([*starts, self.timeouts[0] if self.timeouts else math.inf])
 
 
 def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict[str, Any]:
@@ -71,7 +78,7 @@ def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict
     elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     # The longest waits come first, so that they are never left out.
-    plain.sort(key=lambda lock: min(one.requested_at for one in lock.queue[:_REQUESTS_MAX]) if lock.queue else math.inf)
+    plain.sort(key=LockView.awaited_since)
     return {
         "elections": [_lock(lock, now) for lock in elections[:_ROWS_MAX]],
         "election_count": len(elections),
@@ -80,21 +87,39 @@ def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict
     }
 
 
+def work_report(copy: IndexedState) -> dict[str, Any]:
+    """Return the part of the report that describes the locks, the elections and the shards."""
+    machine = copy.machine
+    now = copy.group_time()
+    every = machine.locks.records()
+    first = [_view_of(lock) for lock in islice(every, _LOCKS_MAX)]
+    locks = lock_report(first, now, len(every) - len(first))
+    vacant = copy.vacancies.update(election["name"] for election in locks["elections"])
+    shards = sorted(copy.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
+    return {
+        **locks,
+        "vacant_elections": [{"name": name, "vacant": seconds} for name, seconds in vacant.items()],
+        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
+        "shard_count": len(shards),
+        "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
+        "moved_to": machine.move.destination,
+    }
+
+
+def _view_of(lock: LockRecord) -> LockView:
+    cached = lock.cache.holds if lock.cache else ()
+    return LockView(lock.name, lock.permits, lock.holders.values(), lock.queue, cached, lock.timeouts)
+
+
 def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
-    machine, now = copy.machine, copy.group_time()
-    every = machine.locks.records()
-    first = [
-        LockView(lock.name, lock.permits, lock.holders.values(), lock.queue, lock.cache.holds if lock.cache else ())
-        for lock in islice(every, _LOCKS_MAX)
-    ]
+    machine = copy.machine
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
     jobs = sorted(job_summaries(copy, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
     schedules = sorted(copy.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
     # The page marks a schedule as paused only if its pause is listed.
     listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, copy.schedule_index.pauses()
     pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
-    shards = sorted(copy.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
     return {
         "applied_index": machine.applied_index,
         "turns": counters.iterations,
@@ -106,16 +131,12 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "schedule_count": len(schedules),
         "pauses": [pause.as_json() for pause in pauses[:_ROWS_MAX]],
         "pause_count": len(pauses),
-        "shards": [_shard_set(one) for one in shards[:_ROWS_MAX]],
-        "shard_count": len(shards),
-        **lock_report(first, now, len(every) - len(first)),
+        **work_report(copy),
         "sessions": [_session(session) for session in queries.sessions(copy, _ROWS_MAX)],
         "session_count": len(machine.sessions),
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(_ROWS_MAX)],
         "key_count": len(machine.store),
         "revision": machine.store.revision,
-        "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
-        "moved_to": machine.move.destination,
     }
 
 
@@ -148,6 +169,7 @@ class Report:
             "term": core.term,
             "leader": core.leader,
             "quorum_ok": self._status.quorum_ok(),
+            "health": self._status.facts(),
             "quorum": majority(len(core.voters)),
             "commit_index": core.commit,
             "members": [self._member(member) for member in self._status.members()],
@@ -269,4 +291,9 @@ def _lock(lock: LockView, now: int) -> dict[str, Any]:
             for waiting in lock.queue[:_REQUESTS_MAX]
         ],
         "queue_count": len(lock.queue),
+        **({"timeouts": _timeouts(*lock.timeouts, now)} if lock.timeouts else {}),
     }
+
+
+def _timeouts(first: int, last: int, now: int) -> dict[str, float]:
+    return {"first": (now - first) / NANOSECONDS, "last": max(0, now - last) / NANOSECONDS}

@@ -87,6 +87,10 @@ class ScheduleIndex:
         """Return every stored pause, even if it is over."""
         return self._pauses.decode(list(filter(is_pause_path, self._keys(RETRY_DELAYS))), complete)
 
+    def serving(self) -> list[tuple[str, object]]:
+        """Return the items under SERVING."""
+        return [(key, _value(self._store.value(key))) for key in self._keys(SERVING)]
+
     def _keys(self, prefix: str) -> Iterator[str]:
         return chain.from_iterable(self._store.key_blocks(prefix))
 

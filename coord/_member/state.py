@@ -34,6 +34,7 @@ from coord._member.leader_tasks import LeaderTasks
 from coord._member.schedules import ScheduleIndex
 from coord._member.seeds import Seeds
 from coord._member.shards import ShardIndex
+from coord._member.vacancies import Vacancies
 from coord._platform.logs import Log
 from coord.errors import CoordError
 from coord.options import Options
@@ -42,6 +43,7 @@ _log = Log("coord.raft")
 
 #: Maximum number of unknown peers in each table.
 UNKNOWN_PEERS_MAX = 64
+_NO_PEER = ANY, b"", -math.inf
 
 
 class ReplicaState(EngineBase):
@@ -70,6 +72,7 @@ class ReplicaState(EngineBase):
         self.job_index = JobIndex(self.machine.store)
         self.schedule_index = ScheduleIndex(self.machine.store, identity.name)
         self.shard_index = ShardIndex(self.machine)
+        self.vacancies = Vacancies(self.machine, lambda: core.now)
         self.counters, self.watches, self.reads = Counters(), Watches(), Reads()
         #: None unless this member is the leader.
         self.leader_tasks: LeaderTasks | None = None
@@ -83,8 +86,8 @@ class ReplicaState(EngineBase):
         self.known_headers: dict[bytes, CachedDecoder] = {}
         #: When the last Raft message of each member arrived.
         self.last_contact: dict[str, float] = {}
-        #: The incarnation and connection of the last unrecognized sender of each name.
-        self._unknown_peers: dict[str, tuple[int, bytes]] = {}
+        #: The incarnation, connection and time of the last unrecognized sender of each name.
+        self._unknown_peers: dict[str, tuple[int, bytes, float]] = {}
 
     @property
     def can_send(self) -> bool:
@@ -137,7 +140,11 @@ class ReplicaState(EngineBase):
         """
         if len(self._unknown_peers) >= UNKNOWN_PEERS_MAX:
             self._unknown_peers.clear()
-        self._unknown_peers[sender.name] = sender.incarnation, self.route
+        self._unknown_peers[sender.name] = sender.incarnation, self.route, self.now
+
+    def rejected_at(self, name: str) -> float:
+        """Return when an unrecognized sender last used this name, or minus infinity."""
+        return self._unknown_peers.get(name, _NO_PEER)[2]
 
     def _recipient_of(self, name: str) -> int:
         """Return the incarnation to which a rejection for `name` should be addressed.
@@ -145,7 +152,7 @@ class ReplicaState(EngineBase):
         This is normally the incarnation of the last rejected sender. It is ANY if the committed membership may still
         include that sender, because a directly addressed member may stop itself, and an uncommitted entry may be rolled
         back."""
-        incarnation, _ = self._unknown_peers.get(name, (ANY, b""))
+        incarnation = self._unknown_peers.get(name, _NO_PEER)[0]
         core = self.core
         return ANY if core.history.at(core.commit)[1].has(name, incarnation) else incarnation
 

@@ -10,14 +10,20 @@ from typing import NamedTuple
 
 from coord._consensus.raft.quorum import majority
 from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
+from coord._consensus.wire.peer_messages import HEALTHY, RESPONSIVE
+from coord._member.assessments import Assessment, Assessments, failure_tolerance
 from coord._member.discovery import Discovery
 from coord._member.freshness import Freshness
+from coord._member.group_facts import GroupFacts, LeaderFacts
 from coord._member.joining import Joining
 from coord._member.local_copy import FIRST_COPY_SECONDS
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.refusals import Refusals
 from coord._member.state import ReplicaState
 from coord.errors import Unavailable
+
+#: A member whose state is older than this many seconds is lagging or partitioned.
+OLD_SECONDS = 10.0
 
 
 class MemberRow(NamedTuple):
@@ -44,7 +50,9 @@ class ReplicaStatus:
         refusals: Refusals,
         peer_monitor: PeerMonitor,
         discovery: Discovery,
+        assessments: Assessments,
     ) -> None:
+        self._assessments = assessments
         self._freshness, self._joining, self._refusals = freshness, joining, refusals
         self._peer_monitor, self._discovery = peer_monitor, discovery
         self._replica = replica
@@ -76,12 +84,17 @@ class ReplicaStatus:
 
     def lacks_majority(self) -> bool:
         """Return whether this member has no leader and has not heard from a majority within an election timeout."""
-        if self.quorum_ok():
+        if self.has_leader():
             return False
         membership = self._replica.core.membership
         return len(membership.members) - len(self.silent_members()) < majority(len(membership.voters))
 
     def quorum_ok(self) -> bool:
+        """Return whether this member has a leader, and that leader is not known to lack enough healthy voters."""
+        assessment = self._assessments.current()
+        return self.has_leader() and (assessment is None or assessment.tolerance >= 0)
+
+    def has_leader(self) -> bool:
         """Return whether this member knows of a leader. On the leader, also require recent contact with a majority."""
         replica, core = self._replica, self._replica.core
         if core.role == LEADER:
@@ -117,6 +130,9 @@ class ReplicaStatus:
         """Return a row for each member. Only the leader knows match indexes and lags. Any thread may call this."""
         replica, core = self._replica, self._replica.core
         leads, last_index = core.role == LEADER, core.log.last_index
+        assessment = self._assessments.current()
+        responsive = {one.name: one.condition in RESPONSIVE for one in assessment.members} if assessment else {}
+        responsive[core.name] = True
         rows = []
         for name, record in core.membership.members.items():
             if name == core.name:
@@ -129,7 +145,7 @@ class ReplicaStatus:
                     name=name,
                     address=self._joining.address_of(name, record),
                     voter=record.voter,
-                    alive=silence <= replica.options.election_timeout[1],
+                    alive=responsive.get(name, silence <= replica.options.election_timeout[1]),
                     match_index=match,
                     # On another thread, `match` may have been read after the log grew.
                     lag=max(0, last_index - match) if leads else 0,
@@ -155,5 +171,45 @@ class ReplicaStatus:
             return why
         silent = self.silent_members()
         why = f"there is no response from {', '.join(silent)}" if silent else "an election is in progress"
-        denied = [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.items()]
-        return "; ".join([why, *denied[:1], *list(self._refusals.from_other_groups.values())[:1]])
+        return "; ".join([why, *self._denials()[:1], *list(self._refusals.from_other_groups.values())[:1]])
+
+    def _denials(self) -> list[str]:
+        return [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.copy().items()]
+
+    def facts(self) -> GroupFacts:
+        """Return this member's knowledge of the members and the quorum. Any thread may call this."""
+        replica = self._replica
+        core = replica.core
+        leader = core.leader
+        assessment = self._assessments.current()
+        trusted = [name for name in core.voters if name not in self._peer_monitor.denied]
+        is_distrusted = leader is None and failure_tolerance([core.voters], trusted) < 0
+        return GroupFacts(
+            member=core.name,
+            leader=leader,
+            assessment=assessment and _leader_facts(assessment, replica.now),
+            quorums=[list(voters) for voters in core.quorums],
+            is_elastic=bool(replica.seeds.voters),
+            is_spare=self._discovery.spare,
+            has_joined=bool(replica.identity.group_number),
+            has_disk_fault=replica.storage.full or core.disk_stalled(),
+            is_outdated=min(self.age(replica.now), replica.now - self._freshness.started_at) > OLD_SECONDS,
+            why_no_leader="" if leader else self.why_no_leader(),
+            lacks_majority=not leader and self.lacks_majority(),
+            refusal=self._refusals.reason,
+            key_failure="".join(self._denials()[:1]) if is_distrusted else "",
+        )
+
+    def poll_facts(self) -> GroupFacts:
+        """Return `facts`, and ask the leader for newer ones. Call this on the loop's thread."""
+        self._assessments.request()
+        return self.facts()
+
+
+def _leader_facts(assessment: Assessment, now: float) -> LeaderFacts:
+    age = max(0.0, now - assessment.made_after)
+    return LeaderFacts(
+        tolerance=assessment.tolerance,
+        conditions={one.name: one.condition for one in assessment.members},
+        answered={one.name: age + one.silence / 1000 for one in assessment.members if one.condition == HEALTHY},
+    )

@@ -133,13 +133,14 @@ def check_directory(setup: MemberSetup) -> Finding:
             f"Create the directory, owned by user {current_user()}.",
         )
     owner = os.stat(path).st_uid
-    if other_owner(path) is not None or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+    # Under sudo, the owner is the service's user.
+    if (other_owner(path) is not None and current_user() != "0") or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         return Finding(
             "directory",
             ERROR,
             f"{path} is owned by user {owner}, and this command is running as user {current_user()}",
             "The member needs write access to the directory, and anyone with write access can act as the member.",
-            f"Run this command and the member as user {owner}, or run: chown -R {current_user()} {path}",
+            f"Run this command as user {owner}. Change the directory's owner only if the member runs as another user.",
         )
     try:
         identity = read_identity(OsFiles(), path)
@@ -154,6 +155,8 @@ def check_directory(setup: MemberSetup) -> Finding:
     if identity is None:
         return Finding("directory", PASSED, f"{path} contains no member data yet", why)
     whose = f"{path} belongs to member {identity.name!r} of group {identity.group!r}"
+    if other_owner(path) is not None:
+        whose += f", which must run as user {owner}"
     if setup.name is None and setup.reported is None and identity.name != ALONE and not setup.wanted_voters:
         return Finding(
             "directory",
@@ -415,7 +418,7 @@ def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Fin
         return Finding(
             "members",
             WARNING,
-            "the other members cannot be checked without a key, because the group is encrypted",
+            "the connections to the other members cannot be checked without a key, because the group is encrypted",
             why,
             "Pass --key, and --allowed if the group uses a key list.",
         )
@@ -492,8 +495,8 @@ def check_versions(setup: MemberSetup) -> Finding | None:
 
 def check_voters(setup: MemberSetup) -> Finding:
     count, wanted = setup.voters, setup.wanted_voters
-    if not count:
-        why = "A process has no member list while it is a spare or is still waiting for its group."
+    if not count or (setup.reported is not None and setup.name not in setup.peers):
+        why = "A process is not a member while it is a spare, is waiting for its group, or is refused by it."
         return Finding(
             "voters",
             WARNING,
@@ -501,8 +504,7 @@ def check_voters(setup: MemberSetup) -> Finding:
             why,
             "Check this process's log or /readyz, or run this command on a member.",
         )
-    spare = count - majority(count)
-    found = f"{count} voter{'s' * (count != 1)}; failures tolerated: {spare or 'none'}"
+    found = f"{count} voter{'s' * (count != 1)}; a write needs {majority(count)}"
     if count < wanted:
         why = f"voters={wanted} requires that many running replicas. With DNS seeds, DNS must list all of them."
         return Finding("voters", WARNING, found, why, "Start more replicas, unless this size is intended.")

@@ -12,7 +12,8 @@ from coord._features.jobs.records import timestamp
 from coord._member.epoch import CLOCK_SKEW
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, warn_unless
 from coord.cli.database import NoSchema, no_group, open_database
-from coord.cli.database_status import notices, summarize
+from coord.cli.database_status import notices, summarize, with_problems
+from coord.cli.problem_findings import problem_findings
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def findings(settings: Settings) -> Iterator[Finding]:
     try:
         with closing(open_database(settings)) as database:
             yield from _check_server(database)
-            yield _check_group(database)
+            yield from _check_group(database)
     except NoSchema as missing:
         found = "the login works, but the schema coord does not exist yet"
         if missing.may_create:
@@ -101,15 +102,17 @@ def _check_server(database: Database) -> Iterator[Finding]:
     )
 
 
-def _check_group(database: Database) -> Finding:
+def _check_group(database: Database) -> Iterator[Finding]:
     why = "Processes share locks and keys only if they use the same database and group name."
     state, is_intact = database.load()
     if not state.last.position:
-        return Finding("group", WARNING, no_group(database), why, "Start the application, or restore a backup.")
+        yield Finding("group", WARNING, no_group(database), why, "Start the application, or restore a backup.")
+        return
     summary = summarize(database, state, is_intact)
     found = (
         f"group {database.group!r} has {summary['keys']} keys and {len(summary['sessions'])} sessions, and the tables "
         f"of all groups take {database.facts()['table_bytes'] / 2**20:.1f} MiB"
     )
     delays = notices(summary)
-    return warn_unless("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")
+    yield warn_unless("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")
+    yield from problem_findings(with_problems(summary, state))

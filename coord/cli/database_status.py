@@ -11,7 +11,7 @@ from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
-from coord._features.dashboard.problems import grant_delay_text
+from coord._features.problems.find import grant_delay
 from coord.cli.database import listed_groups, no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.status_output import election_lines, problem_lines
@@ -30,14 +30,14 @@ def summaries(settings: Settings) -> Generator[Summary | CommandError, None, Non
             with closing(open_database(settings)) as database:
                 state, is_intact = database.load()
                 while state.last.position:
-                    yield _with_problems(summarize(database, state, is_intact), state)
+                    yield with_problems(summarize(database, state, is_intact), state)
                     state, is_intact = database.load(state)
                 raise CommandError(f"{no_group(database)} {listed_groups(database.groups())}")
         except (CoordError, CommandError) as error:
             yield CommandError(str(error), exit_code(error))
 
 
-def _with_problems(summary: Summary, state: LogState) -> Summary:
+def with_problems(summary: Summary, state: LogState) -> Summary:
     from coord._backends.postgres.monitoring import stored_problems  # needs the driver
 
     live = {session["owner"] for session in summary["sessions"] if _state_of(session) == "live"}
@@ -79,7 +79,7 @@ def notices(summary: Summary) -> list[str]:
             "delays new lock grants until any unrecorded lease has expired."
         ]
     if delay := summary["grants_delayed_s"]:
-        return [grant_delay_text(delay)]
+        return [grant_delay(summary["group"], delay).advice]
     return []
 
 

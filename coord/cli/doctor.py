@@ -21,6 +21,8 @@ from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
 from coord._features.calls.caller import caller_of
+from coord._features.calls.remote_view import RemoteView
+from coord._features.problems.find import find_problems, problem_fields, status_fields
 from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
@@ -30,10 +32,13 @@ from coord.cli.in_process import start_client
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
+from coord.cli.problem_findings import PROBLEM_SECONDS, problem_findings
 from coord.cli.selection import selected
 from coord.cli.settings import add_arguments, merged_settings, settings_of
 from coord.cli.subparsers import Subparsers
+from coord.client import Client
 from coord.errors import ConfigurationError, CoordError, Unavailable
+from coord.health import overview_of
 from coord.options import Options
 from coord.peer_list import DnsName
 from coord.transports.address import Address
@@ -55,7 +60,8 @@ def add_parser(subparsers: Subparsers) -> None:
         description="Check a member's machine and settings. Pass the same flags, environment or --config as for the "
         "member. If the member is running and accepts commands, --data-dir is enough. The command measures the disk, "
         "clock, network and CPU for a few seconds, and changes nothing. With endpoints, it checks the PostgreSQL "
-        "database, or the connection to etcd or the members, instead.",
+        "database, or the connection to etcd or the members, instead. It also lists the problems of a running "
+        "group, and fails if the group cannot commit or a member is down.",
         epilog="exit codes: 0 all checks passed, possibly with warnings; 1 a check failed",
     )
     add_arguments(parser)
@@ -101,6 +107,7 @@ def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
     why = "Every process must reach the group, and the group needs a quorum."
     try:
         with start_client(settings, None, Role.READER) as client:
+            yield from _client_problems(client)
             started_at = clock()
             # Unlike a key, the revision needs no permission.
             revision = caller_of(client).config_as_of(True, None).revision
@@ -116,6 +123,31 @@ def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
         "A process loses its locks if its renewals are confirmed too late.",
         "Find the cause of the delay, or raise session_ttl.",
     )
+
+
+def _client_problems(client: Client) -> Iterator[Finding]:
+    report = overview_of(client.health(), PROBLEM_SECONDS)
+    view = caller_of(client).view
+    # The report needs read access to all keys, but the facts about the members need no permission.
+    if report["problem"] and isinstance(view, RemoteView) and (facts := view.group_facts(_ANSWER_SECONDS)):
+        report = {"group": client.group, "health": facts}
+        report |= problem_fields(find_problems(report, {}))
+    # Otherwise, the read that follows decides whether the group is unreachable.
+    return iter(()) if report.get("problem") else problem_findings(status_fields(report))
+
+
+def _member_problems(control: Address, group: str) -> Iterator[Finding]:
+    try:
+        with ControlClient(control) as client:
+            status = client.call("status")
+            if status.get("spare"):
+                return iter(())
+            if "health" in status.get("operations", ()):
+                return problem_findings(client.call("problems", PROBLEM_SECONDS))
+            report = {**status, "node": status["name"]}
+    except CommandError as error:
+        report = {"group": group, "problem": str(error)}
+    return problem_findings(problem_fields(find_problems(report, {})))
 
 
 def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | None]:
@@ -142,8 +174,10 @@ def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | 
     addresses = {name: address for name, address in setup.peers.items() if address}
     yield checks.check_addresses(setup, hosts_of(addresses, _ANSWER_SECONDS))
     addresses.pop(setup.name or "", None)
-    answers = probe_members(addresses, setup.group, setup.keys, _ANSWER_SECONDS)
-    yield checks.check_members(setup, answers)
+    # Without a key, every probe would fail. The running member reports on the others instead.
+    can_probe = setup.keys is not None or not setup.encrypted or setup.reported is None
+    answers = probe_members(addresses if can_probe else {}, setup.group, setup.keys, _ANSWER_SECONDS)
+    yield checks.check_members(setup, answers) if can_probe else None
     running = {name: addresses[name] for name, answer in answers.items() if answer.round_trip is not None}
     yield check_dns(setup, running, _ANSWER_SECONDS)
     yield checks.check_group(setup, answers)
@@ -152,6 +186,8 @@ def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | 
     round_trip = max((answer.round_trip or 0.0 for answer in answers.values()), default=0.0)
     yield checks.check_timeouts(setup, disk, lag, round_trip)
     yield checks.check_voters(setup)
+    if setup.reported is not None:
+        yield from _member_problems(control, setup.group)
     yield checks.check_encryption(setup)
     yield checks.check_descriptors(setup)
     yield checks.check_metrics(setup, os.environ)

@@ -148,7 +148,7 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
             client.config.revision  # noqa: B018  # reading the property queries the member
             times.append(clock() - before)
         if client.home != name:
-            return ProbeResult(None, f"{address} belongs to {client.home!r}, or redirected the client to that member")
+            return ProbeResult(None, f"it does not serve clients at {address}, and {client.home!r} answered instead")
         return ProbeResult(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
         return ProbeResult(None, str(error))

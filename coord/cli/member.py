@@ -1,10 +1,11 @@
-"""`coord member add`, `promote`, `demote`, `remove` and `replace`: change the membership of a running group."""
+"""`coord member`: changes the membership of a running group, or checks whether a member can be stopped."""
 
 from __future__ import annotations
 
 import argparse
 
-from coord.cli.flags import add_node_arguments, add_timeout
+from coord.cli.flags import add_node_arguments, add_timeout, seconds
+from coord.cli.ok_to_stop import ok_to_stop
 from coord.cli.output import report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
@@ -19,6 +20,11 @@ and its data directory cannot be reused."""
 _REPLACE = """Use this if a member's disk was lost or erased. The member rejoins under the same name with an empty data
 directory, receives the group's data, and becomes a voter once it has caught up. Until then, the same number of other
 members is still needed for a quorum."""
+_OK_TO_STOP = """You can run this on any host of the group. It changes nothing, and does not reserve the right to stop,
+so restart one host at a time. It does not check your application.
+
+exit codes: 0 enough other voters have just answered and can store entries, 1 they have not or that is unknown,
+2 there is no such member"""
 _FORCE = (
     "proceed even if too few responsive voters would remain; the change still needs a majority (if there is none, see "
     "coord recover)"
@@ -41,6 +47,11 @@ def add_parser(subparsers: Subparsers) -> None:
     replace = _parser(changes, "replace", "replace a member whose disk was lost", _REPLACE)
     replace.add_argument("address", metavar="ADDRESS", help="the address of the replacement")
     replace.add_argument("--force", action="store_true", help=_FORCE)
+    check = _parser(changes, "ok-to-stop", "check that the group can commit without a member", _OK_TO_STOP)
+    check.add_argument(
+        "--wait", type=seconds, default=0.0, metavar="DURATION", help="keep checking for this long; default: check once"
+    )
+    check.set_defaults(func=ok_to_stop)
 
 
 def _parser(changes: Subparsers, change: str, text: str, more: str = "") -> argparse.ArgumentParser:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._features.problems.find import find_problems, problem_fields
 from coord._platform.clock import clock
 from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
 from coord.cli.output import RED, Canvas, complain, print_json, printable, style
@@ -46,7 +47,8 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "status",
         help="show the status of the group",
-        description="Print the group's problems, such as failing jobs, then one line per member and per election. "
+        description="Print the group's problems, such as dead members and failing jobs, and how many more failures "
+        "it tolerates. Then print one line per member and per election. "
         "A node knows only its own term, applied index and state hash, so "
         "select several nodes to compare them. Only the leader knows the match index and lag. For a group in "
         "PostgreSQL, print the sessions instead of the members. For etcd, print the revision instead.",
@@ -175,8 +177,7 @@ def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
         with best.connect() as client:
             found = client.call("problems", timeout)
     except CommandError as error:
-        problem = {"kind": "unreachable", "name": replies[best]["group"], "text": str(error)}
-        found = {"problems": [problem], "problem_count": 1}
+        found = problem_fields(find_problems({"group": replies[best]["group"], "problem": str(error)}, {}))
     for reply in replies.values():
         reply.update(found)
 

@@ -6,11 +6,14 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coord._features.dashboard.problems import duration_text, status_fields
+from coord._consensus.wire.peer_messages import HEALTHY
 from coord._features.jobs.records import timestamp
+from coord._features.problems.find import problems_in, status_fields
+from coord._features.problems.work import duration_text
+from coord._member.problem_kinds import NOTICE
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, printable, style, table
 
-_HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS")
+_HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS", "HEALTH")
 _NUMBERS = frozenset(("TERM", "MATCH", "LAG", "APPLIED"))
 #: Shown for values that the queried node cannot know.
 UNKNOWN = "-"
@@ -31,21 +34,32 @@ def member_lines(replies: Sequence[Reply]) -> list[str]:
     if all(reply.get("spare") for reply in replies):
         return waiting
     best = max(replies, key=rank)
-    quorum = "quorum yes" if best["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
     own = {reply["name"]: reply for reply in replies}
     rows = [_row(member, best, own.get(member["name"])) for member in best["members"]]
     return [
         *problem_lines(best),
-        f"group {printable(best['group'])}  leader {best['leader'] or 'none'}  {quorum}  commit {best['commit_index']}",
+        _headline(best),
         *table(_HEADER, rows, _NUMBERS, _colour_of),
         *waiting,
         *election_lines(best),
     ]
 
 
+def _headline(reply: Reply) -> str:
+    quorum = "quorum yes" if reply["quorum_ok"] else style("quorum NO", f"{BOLD};{RED}")
+    leader = reply["leader"] or "none"
+    start = f"group {printable(reply['group'])}  leader {leader}  {quorum}  commit {reply['commit_index']}"
+    if reply["leader"] is None:
+        return f"{start}  (this host's view)"
+    tolerance = reply.get("failure_tolerance")
+    return f"{start}  failures tolerated {'unknown' if tolerance is None else max(0, tolerance)}"
+
+
 def _colour_of(row: Sequence[str]) -> str:
-    _, role, _, alive, *_ = row
-    return RED if alive == "NO" else {"leader": f"{BOLD};{GREEN}", "candidate": YELLOW}.get(role, "")
+    _, role, _, alive, *_, health = row
+    if alive == "NO" or health not in (HEALTHY, "unknown"):
+        return RED
+    return {"leader": f"{BOLD};{GREEN}", "candidate": YELLOW}.get(role, "")
 
 
 def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]:
@@ -62,7 +76,8 @@ def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]
         role = "leader"
     elif seen_by["leader"] is not None:
         role = "follower" if member["voter"] else "learner"
-    knows_liveness = leads or own is not None or name == seen_by["leader"]
+    condition = seen_by.get("conditions", {}).get(name)
+    knows_liveness = condition or leads or own is not None or name == seen_by["leader"]
     alive = "yes" if member["alive"] or own is not None else "NO"
     return [
         name,
@@ -74,6 +89,7 @@ def _row(member: dict[str, Any], seen_by: Reply, own: Reply | None) -> list[str]
         UNKNOWN if own is None else str(own["applied_index"]),
         UNKNOWN if own is None else own["state_hash"],
         member["address"] or UNKNOWN,
+        condition or "unknown",
     ]
 
 
@@ -85,7 +101,9 @@ def for_json(reply: Reply) -> Reply:
         if reply["role"] != "leader":
             hidden = ("match_index", "lag")
             if member["name"] not in (reply["name"], reply["leader"]):
-                hidden += ("alive", "last_contact")
+                hidden += (
+                    ("last_contact",) if member["name"] in reply.get("conditions", ()) else ("alive", "last_contact")
+                )
         rows.append(
             {
                 key: None if key in hidden or (isinstance(value, float) and math.isinf(value)) else value
@@ -108,11 +126,8 @@ def etcd_json(reply: Reply) -> Reply:
 
 def problem_lines(status: Mapping[str, Any]) -> list[str]:
     """Return one line for each problem in `status`, followed by an empty line. Return no lines if there is none."""
-    problems = status.get("problems", ())
-    lines = [
-        style(printable(f"{one['kind']}: {one['name']}: {one['text']}"), YELLOW if one["kind"] == "paused" else RED)
-        for one in problems
-    ]
+    problems = problems_in(status)
+    lines = [style(printable(str(one)), YELLOW if one.severity == NOTICE else RED) for one in problems]
     if (unlisted := status.get("problem_count", 0) - len(problems)) > 0:
         lines.append(f"and {unlisted} more; `coord job ls` lists every job")
     return [*lines, ""] if lines else []

@@ -195,6 +195,7 @@ class VirtualLoop(Loop):
             self._ready.set()
             raise problem
         self.process = simulation.processes[self.name]
+        self.process.replica.assessments.is_requested = True
         self._engine = self.process.replica
         self.process.replica.core.disable_follower_commit()  # see `Group`
         self.started_at = simulation.timeline.now

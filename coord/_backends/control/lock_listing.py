@@ -19,7 +19,7 @@ from coord._features.calls.remote_view import RemoteView
 def has_quorum(caller: Caller) -> bool:
     """Return whether the group has a quorum, as far as this node knows."""
     loop = caller.running_loop()
-    return caller.view.copy.status.quorum_ok() if isinstance(caller.view, MemberView) else loop.engine.may_decide()
+    return caller.view.copy.status.has_leader() if isinstance(caller.view, MemberView) else loop.engine.may_decide()
 
 
 def list_sessions(caller: Caller, timeout: float) -> list[dict[str, Any]]:

@@ -23,16 +23,18 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
 from coord._features.calls.config_writes import Entry, outcome
 from coord._features.calls.member_view import MemberView
+from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.revocation import revoke
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.cluster import end_session
-from coord._features.dashboard.problems import status_fields
 from coord._features.jobs import records as job_records
 from coord._features.jobs.cleanup import commit_start
 from coord._features.jobs.invocation import count
 from coord._features.jobs.rules import Period, Put, Update
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.problems.find import status_fields
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
+from coord._member.group_facts import GroupFacts
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._version import __version__
@@ -80,6 +82,12 @@ def _status(request: ControlRequest) -> dict[str, Any]:
 @_operation("problems")
 def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
     return status_fields(overview_of(request.node.health(), timeout))
+
+
+@_operation("health")
+def _health(request: ControlRequest, timeout: float) -> GroupFacts | None:
+    view = request.caller.view
+    return view.group_facts(timeout) if isinstance(view, MemberView | RemoteView) else None
 
 
 @_operation("settings")

@@ -19,6 +19,7 @@ from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.outage import Outage
 from coord._features.calls.status import Status
+from coord._features.problems.monitor import ProblemMonitor
 from coord.errors import Unsupported
 from coord.health import Health
 
@@ -102,6 +103,9 @@ class PostgresBackend(StoreBackend):
         engine = cast(PostgresEngine, loop.engine)
         if not loop.when(lambda: not engine.freshness.is_blank or None, deadline):
             return False
+        if self.is_watched:  # a command does not log the application's problems
+            monitor = ProblemMonitor(loop, self._caller.group, engine.indexes, is_reporter=engine.is_first_on_host)
+            loop.periodic_tasks.append(monitor)
         if engine.is_compacting:
             # Processes that exit without stopping would otherwise never complete a snapshot.
             loop.when(lambda: not engine.is_compacting or None, (loop.clock() + deadline) / 2)

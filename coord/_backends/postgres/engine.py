@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Sequence
+from functools import cached_property
 
 from coord._backends.postgres import link as links
 from coord._backends.postgres.applier import Applier
@@ -30,6 +31,7 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.owner_names import shown
+from coord._member.indexed_state import IndexedCopy
 from coord._member.leader_tasks import limits_of
 from coord._member.snapshots import Background
 from coord._platform.logs import Log
@@ -83,6 +85,15 @@ class PostgresEngine(EngineBase):
     def watch_neighbours(self) -> None:
         """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
         self._composer.neighbours = Neighbours(self.own.instance)
+
+    def is_first_on_host(self) -> bool:
+        neighbours = self._composer.neighbours
+        return neighbours is None or neighbours.is_oldest(self.machine)
+
+    @cached_property
+    def indexes(self) -> IndexedCopy:
+        """The indexes that the page, the metrics and the log share."""
+        return IndexedCopy(self.machine, self.group_time)
 
     def forgo_upgrades(self) -> None:
         """Leave the schema and the protocol version as they are."""

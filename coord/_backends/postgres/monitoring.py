@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from functools import partial
 from typing import Any, cast
 
@@ -16,29 +16,16 @@ from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_reader import JobReader
-from coord._features.dashboard.problems import find_problems, status_fields
 from coord._features.jobs.records import timestamp
+from coord._features.problems.find import find_problems, problem_fields, status_fields
 from coord._features.work_failures import read_failures
-from coord._member.jobs import JobIndex, job_holders
+from coord._member.indexed_state import IndexedCopy
+from coord._member.jobs import job_holders
 from coord._member.report import state_report
-from coord._member.schedules import ScheduleIndex
-from coord._member.shards import ShardIndex
 from coord.errors import Unavailable
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, client_sample
-
-
-class _IndexedCopy:
-    """Implements `coord._member.indexed_state.IndexedState`."""
-
-    def __init__(self, machine: Machine, group_time: Callable[[], int]) -> None:
-        self.machine, self._group_time = machine, group_time
-        self.job_index, self.schedule_index = JobIndex(self.machine.store), ScheduleIndex(self.machine.store)
-        self.shard_index = ShardIndex(self.machine)
-
-    def group_time(self) -> int:
-        return self._group_time()
 
 
 def stored_problems(group: str, machine: Machine, idle: float, live: Container[str]) -> dict[str, Any]:
@@ -47,18 +34,17 @@ def stored_problems(group: str, machine: Machine, idle: float, live: Container[s
     `idle` is the seconds since the last write. `live` contains the owners whose sessions are not overdue. The others
     remain in the state until a running process expires them.
     """
-    copy = _IndexedCopy(machine, lambda: machine.time + int(idle * NANOSECONDS))
+    copy = IndexedCopy(machine, lambda: machine.time + int(idle * NANOSECONDS))
     jobs = JobReader().read(machine.store, partial(job_holders, copy))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
     report = {"group": group, **state_report(copy, Counters())}
     report = with_failures(report, read_failures(machine.store), timestamp())
-    return status_fields(report | find_problems(report, jobs))
+    return status_fields(report | problem_fields(find_problems(report, jobs)))
 
 
 class PostgresHealth(Health):
     _backend = "postgresql"
-    _copy: _IndexedCopy | None = None
 
     def _why_not_ready(self, loop: Loop) -> str:
         engine = cast(PostgresEngine, loop.engine)
@@ -74,10 +60,8 @@ class PostgresHealth(Health):
     def _build(self, engine: PostgresEngine) -> dict[str, Any]:
         if not engine.can_send:
             raise Unavailable(f"PostgreSQL is unavailable: {engine.problem}")
-        if self._copy is None or self._copy.machine is not engine.machine:  # after a restart or a fork
-            self._copy = _IndexedCopy(engine.machine, engine.group_time)
         return {
-            **state_report(self._copy, engine.counters),
+            **state_report(engine.indexes, engine.counters),
             "node": self._caller.name,
             "role": "client",
             "term": TERM,
@@ -94,7 +78,7 @@ class PostgresReader(WorkerReader):
     def __init__(self, caller: Caller, loop: Loop) -> None:
         super().__init__(caller, loop)
         self._engine = cast(PostgresEngine, loop.engine)
-        self._copy = _IndexedCopy(self._engine.machine, self._engine.group_time)
+        self._copy = self._engine.indexes
 
     def read(self) -> MetricsReading:
         return with_state(super().read(), self._copy, self._loop.wall_clock())

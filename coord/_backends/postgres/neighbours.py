@@ -59,6 +59,12 @@ class Neighbours:
                 closings.append(commands.close_dead_session(session.id))
         return closings
 
+    def is_oldest(self, machine: Machine) -> bool:
+        """Return whether this process has the oldest session on this machine."""
+        sessions = machine.sessions.values()
+        local = [one for one in sessions if self._processes.get(one.id) or one.instance == self._instance]
+        return bool(local) and min(local, key=lambda one: one.opened).instance == self._instance
+
     def _find(self, instance: int) -> ProcessIdentity | None:
         process = None if instance == self._instance else look_up(instance)
         return process if process is not None and is_local(process) else None

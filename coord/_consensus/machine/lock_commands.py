@@ -176,6 +176,7 @@ def _remove(
         table.remove_hold(lock, hold)
     elif waiting is not None:
         table.remove_waiting(lock, waiting)
+        lock.timeouts = lock.timeouts[0] if lock.timeouts else waiting.requested_at, now
     del session.requests[request]
     if successor:
         table.move_to_head(lock, successor)

@@ -112,7 +112,7 @@ class LockRecord:
     Only the exclusive end time therefore needs a timer.
     """
 
-    __slots__ = ("cache", "delays", "digest", "holders", "name", "permits", "pins", "queue", "taken")
+    __slots__ = ("cache", "delays", "digest", "holders", "name", "permits", "pins", "queue", "taken", "timeouts")
 
     def __init__(self, name: str, permits: int) -> None:
         self.name = name
@@ -131,6 +131,9 @@ class LockRecord:
         self.cache: CacheState | None = None
         #: This lock's contribution to the table's digest when that was last computed.
         self.digest = 0
+        #: For the requests that gave up since the last grant: when the first started waiting, and when the last gave
+        #: up. It only serves to report a hung holder, so digests and snapshots omit it.
+        self.timeouts: tuple[int, int] | None = None
 
     def free_slot(self, shared: bool, now: int) -> int:
         """Return the lowest slot that is available to an exclusive or shared request at `now`, or -1."""
@@ -391,6 +394,7 @@ class LockTable:
         id = (session, request)
         self._holds[id] = lock.holders[id] = hold
         lock.taken |= 1 << slot
+        lock.timeouts = None
         self.ttls.granted(id, now)
         self._touched[name] = lock
         self._events.append((GRANTED, name, session, request))

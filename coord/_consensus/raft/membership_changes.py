@@ -307,19 +307,18 @@ def _resign(core: RaftState) -> None:
 
 
 def _answers(core: RaftState, name: str, since: float) -> bool:
-    """Return whether `name` has responded to a message sent after `since`. A placeholder voter never responds."""
+    """Return whether `name` has responded to a message sent after `since`, and can write to its disk.
+
+    A placeholder voter never responds.
+    """
     if name == core.name:
-        return True
+        return not core.disk_stalled()
     progress = core.progress_of(name)
-    # Until the first response, `contact` is only an assumed time.
-    return progress is not None and progress.acked_round > 0 and progress.contact >= since
+    return progress is not None and progress.has_answered(since) and not progress.disk_slow
 
 
 def _can_decide(core: RaftState, membership: Membership, since: float) -> bool:
-    """Return whether a quorum of `membership` is responsive.
-
-    A voter counts as responsive if it has answered a message sent after `since`.
-    """
+    """Return whether a quorum of `membership` passes `_answers`."""
     return all(
         sum(_answers(core, name, since) for name in voters) >= majority(len(voters)) for voters in membership.quorums
     )
@@ -329,6 +328,6 @@ def _too_few(core: RaftState, membership: Membership, change: MemberChange, sinc
     silent = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
     return (
         f"cannot {change.kind} {change.name!r}, because too few responsive voters would remain: "
-        f"there is no answer from {', '.join(silent)}. "
+        f"there is no answer from {', '.join(silent)}, or the disk there is full. "
         "Restore those members first, or force it"
     )

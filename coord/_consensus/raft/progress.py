@@ -87,6 +87,11 @@ class Progress:
         #: For a removed member, the time until which the leader keeps notifying it of its removal.
         self.leave_by = float("inf")
 
+    def has_answered(self, since: float) -> bool:
+        """Return whether the follower has responded to a message that was sent after `since`."""
+        # Until the first response, `contact` is only an assumed time.
+        return self.acked_round > 0 and self.contact >= since
+
     def may_send(self, max_messages: int, max_bytes: int) -> bool:
         if self.state == PROBE:
             return not self.paused

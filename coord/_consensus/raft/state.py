@@ -260,9 +260,15 @@ class RaftState:
         return max(self.clock_base + running, self.log.last_time)
 
     def disk_stalled(self) -> bool:
-        """Return whether the oldest pending write has taken longer than the disk stall timeout (pitfall 45)."""
+        """Return whether the oldest pending write has taken longer than the disk stall timeout (pitfall 45).
+
+        Any thread may call this.
+        """
         awake, in_flight = self.now - self.paused_seconds, self.writes.in_flight
-        return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
+        try:
+            return bool(in_flight) and awake - in_flight[0][1] > self.settings.disk_stall_timeout
+        except IndexError:  # the loop's thread has just completed the write
+            return False
 
     def awaits_disk(self) -> bool:
         """Return whether this member is waiting for its own in-flight disk writes in order to make progress.

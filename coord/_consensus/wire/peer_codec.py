@@ -61,10 +61,12 @@ from coord._consensus.wire.frame import (
 )
 from coord._consensus.wire.frame_templates import FrameTemplate, header_key
 from coord._consensus.wire.peer_messages import (
+    CONDITIONS,
     AnyMessage,
     BootstrapMessage,
     ChangeRequest,
     ChangeResponse,
+    HealthReport,
     IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
@@ -74,6 +76,7 @@ from coord._consensus.wire.peer_messages import (
     Leave,
     MemberAddress,
     MemberAlive,
+    MemberCondition,
     PaxosMessages,
     RecoveryProbe,
     RecoveryReport,
@@ -142,6 +145,32 @@ class _MemberAddressTail(_Tail):
         if space < 0 or not is_name(name := frame[offset:space].decode()):
             raise BadFrame("field", "an address does not follow a valid member name")
         return MemberAddress(name, self._ADDRESS.read(frame, space + 1, term, fixed))
+
+
+class _ConditionsTail(_Tail):
+    """For each member: its condition, its silence, the length of its name, and the name."""
+
+    _FIXED = struct.Struct("<BIB")
+
+    def write(self, value: tuple[MemberCondition, ...]) -> list[bytes]:
+        return [
+            self._FIXED.pack(CONDITIONS.index(condition), silence, len(name)) + name.encode()
+            for name, condition, silence in value
+        ]
+
+    def read(self, frame: bytes, offset: int, term: int, fixed: tuple[Any, ...]) -> tuple[MemberCondition, ...]:
+        if len(frame) - offset > MEMBERSHIP_BYTES_MAX:
+            raise BadFrame("length", f"a health report is too long ({len(frame) - offset} bytes)")
+        members = []
+        while offset + self._FIXED.size <= len(frame):
+            condition, silence, length = self._FIXED.unpack_from(frame, offset)
+            offset += self._FIXED.size + length
+            if condition >= len(CONDITIONS) or not is_name(name := frame[offset - length : offset].decode()):
+                raise BadFrame("field", "a health report has an invalid name or condition")
+            members.append(MemberCondition(name, CONDITIONS[condition], silence))
+        if offset != len(frame):
+            raise BadFrame("length", "a health report ends within a row")
+        return tuple(members)
 
 
 class _ChangeTail(_Tail):
@@ -336,6 +365,7 @@ _KINDS: dict[int, _PeerKind] = {
         _kind(101, RecoveryReport, "NBNNNQN", since=3),
         _kind(110, Leave, "B", since=3),
         _kind(111, Referral, "", _MemberAddressTail(), since=5),
+        _kind(112, HealthReport, "NNi", _ConditionsTail()),  # sent only on request, so it needs no version
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _PeerKind] = {kind.build: kind for kind in _KINDS.values()}

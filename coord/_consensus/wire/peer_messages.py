@@ -13,6 +13,20 @@ from coord._consensus.raft.bootstrap import BootstrapRecord
 from coord._consensus.raft.membership import MemberChange
 from coord._consensus.raft.messages import Message
 
+#: No session has this id. A `Keepalive` for it requests a `HealthReport`.
+NO_SESSION = 0
+
+#: The conditions of a member. The leader can commit only with a healthy one.
+HEALTHY = "healthy"
+BEHIND = "behind"
+DISK = "disk"
+SILENT = "down"
+WRONG_KEY = "wrong-key"
+WRONG_DATA = "wrong-data"
+#: In the order of their numbers in a frame.
+CONDITIONS = HEALTHY, BEHIND, DISK, SILENT, WRONG_KEY, WRONG_DATA
+RESPONSIVE = HEALTHY, BEHIND, DISK
+
 
 @dataclass(slots=True)
 class Keepalive:
@@ -251,6 +265,27 @@ class KeepaliveResponses:
     renewals: list[tuple[int, int, bool]]
 
 
+class MemberCondition(NamedTuple):
+    name: str
+    #: One of CONDITIONS.
+    condition: str
+    #: Milliseconds since the leader sent the last message that the member has answered.
+    silence: int
+
+
+@dataclass(slots=True)
+class HealthReport:
+    """The leader's view of the members. It is sent only to a member that asks. See `coord._member.assessments`."""
+
+    term: int
+    #: The number of the receiver's last request.
+    number: int
+    #: Increases with each report, so that a delayed one does not replace its successor.
+    serial: int
+    tolerance: int
+    members: tuple[MemberCondition, ...]
+
+
 SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
 SeedMessage = Seek | SeekResponse | BootstrapMessage
 RecoveryMessage = RecoveryProbe | RecoveryReport
@@ -262,6 +297,7 @@ AnyMessage = (
     | RecoveryMessage
     | Introduction
     | Referral
+    | HealthReport
     | Leave
     | MemberAlive
     | PaxosMessages

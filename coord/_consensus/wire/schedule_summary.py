@@ -48,6 +48,8 @@ class ScheduleSummary(NamedTuple):
     overdue: float
     #: When the job's last successful run ended; 0.0 if none is known.
     last_success: float
+    #: Seconds from `next` to the due time after it; None if that is not known.
+    period: float | None = None
 
 
 def read_schedule(path: str, value: object) -> StoredSchedule | None:
@@ -101,7 +103,8 @@ def summarize_schedules(
         # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
         deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due + delay
         overdue = max(0.0, now - max(deadline, resumed_at.get(name, 0.0)))
-        summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0))
+        period = following - due if following < math.inf else None
+        summaries.append(ScheduleSummary(name, when, tz, due, overdue, job.last_success if job else 0.0, period))
     return summaries
 
 

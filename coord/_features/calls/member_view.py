@@ -11,6 +11,8 @@ from coord._consensus.machine import transaction_rows
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
 from coord._features.calls.local_view import LocalView
 from coord._member import queries
+from coord._member.group_facts import GroupFacts
+from coord._member.member_problems import why_no_commit
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import Replica, member_of
 from coord._platform.threads import copy_error
@@ -108,10 +110,16 @@ class MemberView(LocalView, ConsensusView):
             return IdentityError(f"{name!r} is {replica.refusals.reason}")
         return timeout_error(unsent, seconds, self.why_no_answer(), leader)
 
+    def group_facts(self, timeout: float) -> GroupFacts | None:
+        facts: GroupFacts = self._loop.call(self.copy.status.poll_facts, timeout)
+        return facts
+
     def why_no_answer(self) -> str:
         name = self._caller.name
-        if (leader := self.copy.core.leader) is None:
-            return f"member {name!r} has no known leader; {self.copy.status.why_no_leader()}"
+        facts = self.copy.status.facts()
+        leader = facts["leader"]
+        if why := why_no_commit(facts) or facts["why_no_leader"]:
+            return why
         if leader == name:
             return f"{name!r} is the leader, but no majority of its group has responded"
         return f"leader {leader!r} has not answered"

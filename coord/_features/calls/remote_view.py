@@ -61,7 +61,9 @@ from coord._consensus.wire.client_messages import (
 )
 from coord._consensus.wire.frame import may_be_same_group
 from coord._features.calls.caller import Caller
+from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
+from coord._member.group_facts import GroupFacts
 from coord._member.membership_requests import FORCE, LEARNER
 from coord._platform.threads import copy_error
 from coord.errors import (
@@ -108,6 +110,7 @@ class RemoteView(ConsensusView):
         self.config: ConfigReader = RemoteReader(self, None)
         #: The number of rows in the last range that `peek` has read.
         self._peeked_rows: float = 0
+        self.diagnosis = Diagnosis(loop)
         self._tickets = itertools.count(1)
         #: The stream number of each watch. Only the loop's thread accesses this.
         self._numbers: weakref.WeakKeyDictionary[Watch, int] = weakref.WeakKeyDictionary()
@@ -119,7 +122,8 @@ class RemoteView(ConsensusView):
         return remote
 
     def begin(self) -> None:
-        """Start maintaining the caches. Called once, on the loop's thread."""
+        """Start maintaining the caches and the diagnosis. Called once, on the loop's thread."""
+        self._loop.periodic_tasks.append(self.diagnosis.refresh)
         self.caches.begin(self.remote)
 
     # -- queries
@@ -491,13 +495,21 @@ class RemoteView(ConsensusView):
                 return HandshakeFailed(*timeout_error(unsent, seconds, why, leader).args, leader=leader)
         return timeout_error(unsent, seconds, why, leader)
 
+    def group_facts(self, timeout: float) -> GroupFacts | None:
+        """Return the attached member's facts, or None if its release does not have them."""
+        answer = self.query("health", timeout=timeout, optional=True)
+        facts: GroupFacts | None = json.loads(answer.value) if answer.status == OK else None
+        return facts
+
     def why_no_answer(self) -> str:
         connection = self.remote.connection
         member = f"member {connection.member_name!r}"
         if connection.selector.attached_address is None:
             return f"no member of group {self._caller.group!r} can be reached: {connection.selector.report()}"
+        if reason := self.diagnosis.reason:
+            return reason
         if not connection.leader:
-            return f"{member} has no known leader; an election is in progress or there is no quorum"
+            return f"{member} has no known leader; an election is in progress or it cannot reach a quorum"
         if reason := self.remote.shed_reason:
             return f"{member} has not answered, and refused an earlier request ({LIMITS.get(reason, reason)})"
         return f"{member} has not answered"

@@ -12,8 +12,8 @@ class Member:
     name: str
     address: str
     voter: bool
-    #: Whether the member was heard from within an election timeout. A follower knows this only for the leader and
-    #: itself.
+    #: Whether the member has answered the leader within an election timeout. Without the leader's report, whether the
+    #: queried member has received a message from it in that time.
     alive: bool
     #: The highest log index known to be on the member's disk. Only the leader reports it, and other members report 0.
     match_index: int
@@ -45,7 +45,7 @@ class Status:
     #: 16 hexadecimal digits. Equal on all members at equal `applied_index`.
     state_hash: str
     members: tuple[Member, ...]
-    #: A leader is known and, on the leader, a quorum follows it.
+    #: A leader is known, and it is not known to lack a quorum of voters that respond and can write to their disks.
     quorum_ok: bool
     #: How late the last iteration of the background loop started, in seconds.
     loop_lag: float

@@ -33,5 +33,9 @@ def longest_wait(name: str, window: float, retry: float) -> float:
     """
     if retry < window:
         window -= retry  # a failed run must still have time for its first retry
-    seconds = min(max(window / 2 - _MARGIN_SECONDS, 0.0), _WAIT_SECONDS_MAX)
-    return Jitter(name, seconds).start(0.0, None)
+    return Jitter(name, wait_limit(window)).start(0.0, None)
+
+
+def wait_limit(window: float) -> float:
+    """Return an upper bound on `longest_wait` for any job."""
+    return min(max(window / 2 - _MARGIN_SECONDS, 0.0), _WAIT_SECONDS_MAX)

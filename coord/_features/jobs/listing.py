@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from coord._consensus.wire.schedule_summary import (
 from coord._consensus.wire.timetable import SCHEDULES, SERVING, serving_owner
 from coord._features.calls.config_writes import Entry
 from coord._features.jobs.attempts import Attempt, ordered_attempts
+from coord._features.jobs.crowding import wait_limit
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._features.jobs.store import JobStore
 from coord.errors import CoordError
@@ -83,13 +85,28 @@ def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) 
             attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
             for attempt in ordered_attempts(runs.records)
         ]
-    for pause in pauses_of(store, only):
+    pauses = pauses_of(store, only)
+    schedules = schedules_of(store, only, [job.summary for job in jobs.values()])
+    return with_states(jobs, pauses, schedules, store.items(SERVING), store.now())
+
+
+def with_states(
+    known: dict[str, JobStatus],
+    pauses: Iterable[Pause],
+    schedules: Iterable[ScheduleSummary],
+    serving: Iterable[tuple[str, object]],
+    now: float,
+) -> dict[str, JobStatus]:
+    """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
+    jobs = defaultdict(JobStatus, known)
+    for pause in pauses:
         jobs[pause.name].pause = pause
-    for schedule in schedules_of(store, only, [job.summary for job in jobs.values()]):
+    for schedule in schedules:
         jobs[schedule.name].schedule = schedule
-    workers = serving_workers(store)
+    workers = _workers_in(serving)
     for name, job in jobs.items():
-        job.workers, job.state = workers.get(name, []), _state(job, store.now())
+        job.workers = workers.get(name, [])
+        job.state = _state(job, now)
     return dict(sorted(jobs.items()))
 
 
@@ -172,9 +189,13 @@ def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
 
     Workers of 0.2.0 do not announce their schedules.
     """
+    return _workers_in(item for item in store.items(SERVING) if serving_owner(item[0]) != without)
+
+
+def _workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:
     workers = defaultdict(list)
-    for path, value in store.items(SERVING):
-        for definition in declared_in(value) if serving_owner(path) != without else ():
+    for path, value in serving:
+        for definition in declared_in(value):
             workers[definition.rpartition("/")[0]].append(shown(path.removeprefix(SERVING)))
     return dict(workers)
 
@@ -187,4 +208,6 @@ def _state(job: JobStatus, now: float) -> str:
         return RUNNING if last == RUNNING else "failing"
     if job.schedule is None:
         return "idle"
-    return "overdue" if job.schedule.overdue > LATE_SECONDS else "scheduled"
+    # Live workers postpone a run while they are busy with many others.
+    turn = wait_limit(job.schedule.period or math.inf) if job.workers else 0.0
+    return "overdue" if job.schedule.overdue > LATE_SECONDS + turn else "scheduled"

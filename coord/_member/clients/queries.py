@@ -417,6 +417,9 @@ class QueryService:
     def _status_page(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._report.build())
 
+    def _health(self, pending: _Pending) -> Reply:
+        return OK, json.dumps(self._status.poll_facts())
+
     def _readiness(self, pending: _Pending) -> Reply:
         return OK, self._connections.readiness()
 
@@ -484,6 +487,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "members": QueryService._members,
     "history": QueryService._history,
     "report": QueryService._status_page,
+    "health": QueryService._health,
     "readiness": QueryService._readiness,
     "confirm": QueryService._confirm,
     "transfer": QueryService._transfer,

@@ -122,7 +122,7 @@ class Recovery:
             state = RecoveryState.UNRELATED
         elif not replica.identity.group_number:
             state = RecoveryState.EMPTY
-        elif self._status.quorum_ok():
+        elif self._status.has_leader():
             state = RecoveryState.SERVING
         elif self._dns is None:
             state = RecoveryState.DISABLED

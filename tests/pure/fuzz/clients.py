@@ -80,7 +80,7 @@ _OF_A_HOLD = (
 )
 #: Questions that are answered, with arguments that make sense.
 _QUERIES: dict[str, list[Any]] = {
-    **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness")},
+    **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness", "health")},
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
     "range": ["", "", 0, True],
     "locks": ["", ""],

@@ -73,7 +73,7 @@ def test_a_first_attempt_has_no_limit_without_a_following_due_time(following):
 def test_a_schedule_that_never_ran_is_overdue_from_its_first_due_time():
     for now, overdue in ((DUE - 1, 0), (DUE, 0), (DUE + 1, 1)):
         found = summarize_schedules([HOURLY], [run("running", name="a")], now)
-        assert found == [ScheduleSummary("a/b", "0 * * * *", "UTC", DUE, overdue, 0)]
+        assert found == [ScheduleSummary("a/b", "0 * * * *", "UTC", DUE, overdue, 0, 3600)]
 
 
 def test_the_timetable_that_was_renewed_last_counts():

@@ -52,10 +52,12 @@ from coord._consensus.wire.frame import BadFrame, Identity, fingerprint, names_i
 from coord._consensus.wire.frame_templates import header_key
 from coord._consensus.wire.peer_codec import PeerEnvelope, decode, encode
 from coord._consensus.wire.peer_messages import (
+    CONDITIONS,
     AnyMessage,
     BootstrapMessage,
     ChangeRequest,
     ChangeResponse,
+    HealthReport,
     IndexedKeepaliveResponse,
     Introduction,
     Keepalive,
@@ -65,6 +67,7 @@ from coord._consensus.wire.peer_messages import (
     Leave,
     MemberAddress,
     MemberAlive,
+    MemberCondition,
     PaxosMessages,
     RecoveryProbe,
     RecoveryReport,
@@ -144,6 +147,7 @@ SAMPLES: dict[str, AnyMessage] = {
         0, BootstrapRecord((2, 7), (1, 9), Membership({"a": MemberRecord("ipc://a", 9)}, 5, protocol=2))
     ),
     "referral": Referral(0, MemberAddress("c", "tcp://10.0.0.3:7400")),
+    "health_report": HealthReport(3, 8, 2, -1, (MemberCondition("a", "healthy", 0), MemberCondition("b", "disk", 90))),
 }
 
 
@@ -264,6 +268,16 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
     st.builds(Referral, term, st.builds(MemberAddress, names, texts)),
+    st.builds(
+        HealthReport,
+        term,
+        number,
+        number,
+        st.integers(-50, 50),
+        st.lists(st.builds(MemberCondition, names, st.sampled_from(CONDITIONS), st.integers(0, 9999)), max_size=4).map(
+            tuple
+        ),
+    ),
     st.builds(Leave, term, st.integers(0, 255)),
     st.builds(PaxosMessages, term, st.binary(max_size=20)),
     st.builds(Seek, term, u64, number, u64, number, texts),
@@ -377,7 +391,7 @@ def test_a_message_is_neither_sent_nor_accepted_before_its_version(monkeypatch: 
 #: What has a tail of its own.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
-    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral),
+    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral, HealthReport),
 )
 
 

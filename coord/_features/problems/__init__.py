@@ -1,0 +1,1 @@
+"""Decides what is wrong with a group, for `coord status`, `coord doctor`, the dashboard, logs, errors and metrics."""

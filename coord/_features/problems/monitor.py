@@ -1,0 +1,125 @@
+"""Checks a copy of the group's state for problems, logs those that last, and counts them for the metrics."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from coord._client.loop import Loop
+from coord._consensus.wire.job_pause import last_pauses
+from coord._features.dashboard.failure_rows import with_failures
+from coord._features.jobs.listing import JobStatus, with_states
+from coord._features.problems.find import LISTED_MAX, find_problems, why_outdated
+from coord._features.work_failures import read_failures
+from coord._member.group_facts import GroupFacts
+from coord._member.indexed_state import IndexedState
+from coord._member.jobs import job_summaries
+from coord._member.problem_kinds import GROUP, KINDS, MEMBER_KINDS, NOTICE, Problem
+from coord._member.report import work_report
+from coord._platform.logs import Log
+
+_log = Log("coord.health")
+
+#: A problem is logged once it has lasted this many seconds, so that restarts and elections cause no warning.
+LASTING_SECONDS = 30.0
+#: The shortest interval between two checks of the application's work, and the share of the time that they may take.
+_WORK_SECONDS = 10.0
+_WORK_SHARE = 0.001
+_WORK_SECONDS_MAX = 60.0
+#: These kinds describe a failed attempt to read the state, which a local copy does not have.
+_READER_KINDS = "unreachable", "stale"
+
+
+class ProblemLog:
+    """Logs each lasting problem once, and again when it clears."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        #: By kind and name.
+        self._since: dict[tuple[str, str], float] = {}
+        self._logged: dict[tuple[str, str], Problem] = {}
+
+    def update(self, problems: Sequence[Problem], now: float, *, knows_members: bool) -> None:
+        """Compare `problems` with the previous list. `knows_members` is false without the leader's assessment."""
+        current = {(problem.kind, problem.name): problem for problem in problems}
+        self._since = {key: self._since.get(key, now) for key in current}
+        troubled = {problem.name for problem in problems if problem.kind in MEMBER_KINDS and problem.scope == GROUP}
+        for key, problem in list(self._logged.items()):
+            # A member's problem has not cleared if it is merely hidden, or has turned into another one.
+            if key not in current and (problem.kind not in MEMBER_KINDS or (knows_members and key[1] not in troubled)):
+                del self._logged[key]
+                _log.log(_level(problem), "%s: problem cleared: %s: %s.", self._name, *key, kind=problem.kind)
+        for key, problem in current.items():
+            has_room = len(self._logged) < LISTED_MAX or problem.kind in MEMBER_KINDS
+            if key not in self._logged and has_room and now - self._since[key] >= LASTING_SECONDS:
+                self._logged[key] = problem
+                _log.log(_level(problem), "%s: problem: %s", self._name, str(problem), kind=problem.kind)
+
+
+class ProblemMonitor:
+    """A periodic task of a loop that has a copy of the state. It sends no messages."""
+
+    def __init__(
+        self,
+        loop: Loop,
+        group: str,
+        copy: IndexedState,
+        facts: Callable[[], GroupFacts] | None = None,
+        is_reporter: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """`facts` is None if the group has no members. `is_reporter` selects one process on each host for the log."""
+        self._loop = loop
+        self._group = group
+        self._copy = copy
+        self._facts = facts
+        self._is_reporter = is_reporter
+        self._log = ProblemLog(loop.name)
+        self._of_work: list[Problem] = []
+        self._work_due = loop.clock() + _WORK_SECONDS
+        self._problems: list[Problem] = []
+        self._count()
+
+    def __call__(self) -> None:
+        loop = self._loop
+        now = loop.clock()
+        if loop.engine.own.leaving or loop.engine.failure is not None:
+            return
+        report: dict[str, Any] = {"group": self._group}
+        if self._facts is not None:
+            report["health"] = self._facts()
+        # In an outdated copy, every schedule seems overdue.
+        if now >= self._work_due and loop.engine.can_send and not why_outdated(report):
+            self._of_work = self._check_work()
+            self._work_due = now + min(max(_WORK_SECONDS, (loop.clock() - now) / _WORK_SHARE), _WORK_SECONDS_MAX)
+        problems = find_problems(report, {}) + self._of_work
+        if problems != self._problems:
+            self._problems = problems
+            self._count()
+        if self._is_reporter():
+            self._log.update(problems, now, knows_members=bool(report.get("health", {}).get("assessment")))
+
+    def _count(self) -> None:
+        counts = Counter(problem.kind for problem in self._problems)
+        self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind not in _READER_KINDS}
+
+    def _check_work(self) -> list[Problem]:
+        copy = self._copy
+        now = self._loop.wall_clock()
+        report = with_failures({"group": self._group, **work_report(copy)}, read_failures(copy.machine.store), now)
+        return find_problems(report, _indexed_jobs(copy, now))
+
+
+def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
+    """Return the result of `list_jobs` without the attempts, from the indexes that the metrics maintain anyway."""
+    index = copy.schedule_index
+    summaries = job_summaries(copy, now)
+    jobs = {summary.name: JobStatus(summary=summary) for summary in summaries}
+    return with_states(
+        jobs, last_pauses(index.pauses()).values(), index.summaries(summaries, now), index.serving(), now
+    )
+
+
+def _level(problem: Problem) -> int:
+    return logging.INFO if problem.severity == NOTICE else logging.WARNING

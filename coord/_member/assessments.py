@@ -1,0 +1,199 @@
+"""Determines with which members the leader can commit, and shares that result with the followers.
+
+Followers exchange no messages, so only the leader can know this. A follower requests the leader's assessment every few
+seconds, and the leader also sends it after each change. Both use the wake-ups of the heartbeats.
+
+The exchange has no protocol version, because a new version would prevent a rollback. Instead, the request is a
+`Keepalive` for `NO_SESSION`, which is harmless to a leader of an earlier release. Only a member that has sent the
+request receives a `HealthReport`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Container, Iterable, Sequence
+from typing import NamedTuple
+
+from coord._consensus.raft.progress import SNAPSHOT, Progress
+from coord._consensus.raft.quorum import majority
+from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.peer_messages import (
+    BEHIND,
+    DISK,
+    HEALTHY,
+    NO_SESSION,
+    SILENT,
+    WRONG_DATA,
+    WRONG_KEY,
+    HealthReport,
+    Keepalive,
+    MemberCondition,
+)
+from coord._member.peer_monitor import PeerMonitor
+from coord._member.state import ReplicaState
+from coord.transports.base import DOWN, PeerEvent
+
+#: Seconds between a follower's requests, which make up for lost reports.
+_REQUEST_SECONDS = 5.0
+#: Seconds for which a request and its reports are valid, unless the election timeout is longer.
+_VALID_SECONDS = 15.0
+#: A member is behind if it lacks an entry that is one to two times this many seconds old.
+_LAG_SECONDS = 6.0
+#: The longest silence that a report can express, in milliseconds.
+_SILENCE_MAX = (1 << 32) - 1
+
+
+class Assessment(NamedTuple):
+    """The leader's view of the members."""
+
+    term: int
+    #: How many more voters may fail. It is negative if the group cannot commit.
+    tolerance: int
+    members: tuple[MemberCondition, ...]
+    #: The assessment was made at this time or later, by this member's clock.
+    made_after: float
+
+
+class _Subscription(NamedTuple):
+    number: int
+    until: float
+    #: The conditions in the last report, or None if the request has not been answered.
+    reported: object = None
+
+
+def failure_tolerance(quorums: Iterable[Sequence[str]], able: Container[str]) -> int:
+    """Return how many of the `able` voters may fail. The result is negative if they are not a quorum."""
+    return min(sum(name in able for name in voters) - majority(len(voters)) for voters in quorums)
+
+
+class Assessments:
+    def __init__(self, replica: ReplicaState, peer_monitor: PeerMonitor) -> None:
+        self._replica = replica
+        self._peer_monitor = peer_monitor
+        #: Whether a follower sends requests. The driver sets this, so that a simulation can leave the messages out.
+        self.is_requested = False
+        self._valid_seconds = max(_VALID_SECONDS, 2 * replica.options.election_timeout[1])
+        # A random start keeps a report for the previous process from matching a request of this one.
+        self._number = replica.numbering.session >> 2
+        self._requested_at = -math.inf
+        self._received: Assessment | None = None
+        self._serial = 0
+        self._subscriptions: dict[str, _Subscription] = {}
+        #: The end of the leader's log at `_marked_at`, and at the mark before that.
+        self._marked_index = 0
+        self._overdue_index = 0
+        self._marked_at = -math.inf
+
+    def current(self) -> Assessment | None:
+        """Return the leader's assessment, or None if it is not available. Any thread may call this."""
+        replica = self._replica
+        core = replica.core
+        if core.leading is not None:
+            return self._assess()
+        received = self._received
+        if received is None or core.leader is None or replica.now > received.made_after + self._valid_seconds:
+            return None
+        return received if received.term == core.term else None
+
+    def on_role_change(self) -> None:
+        self._subscriptions.clear()
+        self._marked_index = 0
+        self._overdue_index = 0
+        self._requested_at = -math.inf
+        self.request()
+
+    def housekeep(self) -> None:
+        replica = self._replica
+        if replica.core.leading is None:
+            if not self._is_answered or replica.now >= self._requested_at + _REQUEST_SECONDS:
+                self.request()
+            return
+        if replica.now >= self._marked_at + max(_LAG_SECONDS, 2 * replica.options.election_timeout[1]):
+            self._overdue_index = self._marked_index
+            self._marked_index = replica.core.log.last_index
+            self._marked_at = replica.now
+        self._report_changes()
+
+    # -- on a follower
+
+    @property
+    def _is_answered(self) -> bool:
+        return self._received is not None and self._received.made_after == self._requested_at
+
+    def request(self) -> None:
+        """Ask the leader for a new assessment, unless a request is in flight."""
+        replica = self._replica
+        core = replica.core
+        if not self.is_requested or core.leader is None or core.leading is not None:
+            return
+        if self._is_answered or replica.now >= self._requested_at + replica.options.election_timeout[1]:
+            self._number += 1
+            self._serial = 0
+            self._requested_at = replica.now
+            replica.send(core.leader, Keepalive(core.term, NO_SESSION, self._number))
+
+    def on_report(self, sender: Identity, report: HealthReport) -> None:
+        core = self._replica.core
+        is_expected = sender.name == core.leader and report.term == core.term and report.number == self._number
+        if is_expected and report.serial > self._serial:
+            self._serial = report.serial
+            self._received = Assessment(report.term, report.tolerance, report.members, self._requested_at)
+
+    # -- on the leader
+
+    def on_request(self, sender: Identity, request: Keepalive) -> None:
+        replica = self._replica
+        core = replica.core
+        if core.leading is not None and request.term == core.term and sender.name in core.membership.members:
+            self._subscriptions[sender.name] = _Subscription(request.number, replica.now + self._valid_seconds)
+            self._report_changes()
+
+    def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
+        """Stop reporting to a member whose connection has ended. Its next process may run an earlier release."""
+        for event in events:
+            if event.kind == DOWN:
+                self._subscriptions.pop(event.peer, None)
+
+    def _report_changes(self) -> None:
+        replica = self._replica
+        if not self._subscriptions:
+            return
+        # Until the followers have acknowledged the term's first entry, a healthy group seems unable to commit.
+        if not replica.core.is_established_leader and not self._overdue_index:
+            return
+        term, tolerance, members, _ = self._assess()
+        conditions = tolerance, [member[:2] for member in members]
+        for name, subscription in list(self._subscriptions.items()):
+            if replica.now > subscription.until:
+                del self._subscriptions[name]
+            elif subscription.reported != conditions:
+                self._serial += 1
+                self._subscriptions[name] = subscription._replace(reported=conditions)
+                replica.send(name, HealthReport(term, subscription.number, self._serial, tolerance, members))
+
+    def _assess(self) -> Assessment:
+        core = self._replica.core
+        members = tuple(map(self._condition_of, core.membership.members))
+        healthy = {member.name for member in members if member.condition == HEALTHY}
+        return Assessment(core.term, failure_tolerance(core.quorums, healthy), members, core.now)
+
+    def _condition_of(self, name: str) -> MemberCondition:
+        core = self._replica.core
+        if name == core.name:
+            return MemberCondition(name, DISK if core.disk_stalled() else HEALTHY, 0)
+        progress = core.progress_of(name)
+        if progress is None or not progress.has_answered(core.now - core.settings.election_timeout[1]):
+            return MemberCondition(name, self._why_silent(name), _SILENCE_MAX)
+        condition = DISK if progress.disk_slow else BEHIND if self._is_behind(progress) else HEALTHY
+        return MemberCondition(name, condition, max(0, math.ceil(1000 * (core.now - progress.contact))))
+
+    def _is_behind(self, progress: Progress) -> bool:
+        return progress.state == SNAPSHOT or not progress.match or progress.match < self._overdue_index
+
+    def _why_silent(self, name: str) -> str:
+        replica = self._replica
+        if name in self._peer_monitor.denied:
+            return WRONG_KEY
+        # A rejected member introduces itself again after each election timeout.
+        is_rejected = replica.now - replica.rejected_at(name) < 3 * replica.options.election_timeout[1]
+        return WRONG_DATA if is_rejected else SILENT

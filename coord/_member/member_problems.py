@@ -1,0 +1,130 @@
+"""The problems of the members and the quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
+from coord._member.group_facts import GroupFacts, LeaderFacts
+from coord._member.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem
+
+_REPLACE = "`coord member replace {name} ADDRESS` on a healthy host"
+#: For each condition of a member: the kind of problem, the fault, and the remedy.
+_FAULTS = {
+    SILENT: (
+        "member down",
+        "does not respond to the leader",
+        f"Start the application on its host, or check the network. If its data is lost, run {_REPLACE}.",
+    ),
+    DISK: (
+        "disk",
+        "cannot write its log, because its disk is full or stalled",
+        "Free up space on its host, or check the disk. The member then resumes by itself.",
+    ),
+    BEHIND: (
+        "member behind",
+        "lacks recent log entries",
+        "Wait until it has caught up. If it does not, check its disk, its load and the network.",
+    ),
+    WRONG_KEY: (
+        "refused",
+        "fails the handshake, probably because its secret or keys differ",
+        "Give {name} the same COORD_SECRET or key list as the other members, and restart it.",
+    ),
+    WRONG_DATA: (
+        "refused",
+        "runs with a data directory that the group does not know",
+        f"If {{name}} has lost its data, run {_REPLACE}. Otherwise, restart it with its original data directory.",
+    ),
+}
+_LOST_MAJORITY = (
+    "Run `coord status` on the other hosts, because they may work without this one. Start them, or repair the network. "
+    "Use `coord recover` only after you have verified that a majority is stopped and will never return."
+)
+
+
+def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
+    """Yield the problems, starting with the one that prevents writes, if there is one."""
+    if facts["is_spare"]:
+        return
+    assessment = facts["assessment"]
+    if assessment is not None:
+        yield from _reported_by_leader(group, assessment, facts)
+        return
+    if facts["leader"] is None:
+        yield _without_leader(group, facts)
+    else:
+        text = f"Leader {facts['leader']} has not reported on the members, so their health is unknown here."
+        remedy = "Run `coord status` on the leader's host. If it runs coord 0.5.0 or earlier, finish the upgrade."
+        yield Problem("unknown", group, text, remedy, NOTICE, HOST)
+    if facts["has_disk_fault"]:
+        yield _of_member(facts["member"], DISK, facts)._replace(scope=HOST)
+
+
+def why_no_commit(facts: GroupFacts) -> str:
+    """Return why writes fail on this member, as a clause for an error message, or "" if no reason is known."""
+    for problem in member_problems("", facts):
+        if problem.severity == CRITICAL or (problem.kind == "disk" and problem.name == facts["member"]):
+            return problem.advice[0].lower() + problem.advice[1:].removesuffix(".")
+    return ""
+
+
+def cannot_commit(facts: GroupFacts) -> bool:
+    """Return whether the group has a leader that is known to lack a quorum of healthy voters."""
+    return facts["assessment"] is not None and facts["assessment"]["tolerance"] < 0
+
+
+def describe_faults(assessment: LeaderFacts) -> str:
+    """Return a sentence about each member that is not healthy."""
+    return " ".join(_fault(name, one) for name, one in assessment["conditions"].items() if one != HEALTHY)
+
+
+def tolerance_text(tolerance: int) -> str:
+    failures = {0: "no further failure", 1: "1 more failure"}.get(tolerance, f"{tolerance} more failures")
+    return f"The group tolerates {failures}."
+
+
+def _reported_by_leader(group: str, assessment: LeaderFacts, facts: GroupFacts) -> Iterator[Problem]:
+    tolerance = assessment["tolerance"]
+    if tolerance < 0:
+        text = f"The group cannot commit, because too few voters are healthy. {describe_faults(assessment)}"
+        yield Problem("quorum", group, text.strip(), "Repair these members, as `coord status` describes.", CRITICAL)
+    for name, condition in assessment["conditions"].items():
+        # A member that cannot store a new term does not respond at all, and only that member knows why.
+        is_own_disk = name == facts["member"] and facts["has_disk_fault"]
+        if is_own_disk or condition != HEALTHY:
+            problem = _of_member(name, DISK if is_own_disk else condition, facts)
+            yield problem if tolerance < 0 else problem._replace(text=f"{problem.text} {tolerance_text(tolerance)}")
+
+
+def _fault(name: str, condition: str) -> str:
+    # A later release may report further conditions.
+    return f"Member {name} {_FAULTS.get(condition, _FAULTS[SILENT])[1]}."
+
+
+def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
+    kind, _, remedy = _FAULTS.get(condition, _FAULTS[SILENT])
+    if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
+        remedy = "The group replaces it by itself. Check that enough replicas are running."
+    severity = NOTICE if condition == BEHIND else WARNING
+    return Problem(kind, name, _fault(name, condition), remedy.format(name=name), severity)
+
+
+def _without_leader(group: str, facts: GroupFacts) -> Problem:
+    name = facts["member"]
+    if facts["refusal"]:
+        text = f"Member {name!r} is {facts['refusal']}."
+        is_known = "incarnation" in facts["refusal"]  # see `rejection_reason`
+        remedy = _of_member(name, WRONG_DATA, facts).remedy if is_known else "See docs/operations/members.md."
+        return Problem("refused", name, text, remedy, CRITICAL, HOST)
+    if facts["key_failure"]:
+        text = f"Member {name!r} has no known leader, because its handshakes fail; {facts['key_failure']}."
+        return Problem("refused", name, text, _of_member(name, WRONG_KEY, facts).remedy, CRITICAL, HOST)
+    if not facts["has_joined"]:
+        remedy = "Start the other members with the same settings, and check the network."
+    elif facts["lacks_majority"]:
+        remedy = _LOST_MAJORITY
+    else:
+        remedy = "If this lasts, run `coord status` on each host."
+    text = f"Member {name!r} has no known leader; {facts['why_no_leader']}."
+    return Problem("quorum", group, text, remedy, CRITICAL, HOST)

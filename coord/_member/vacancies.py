@@ -1,0 +1,43 @@
+"""Remembers the elections of a group, because an election without a candidate leaves no trace in the state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.shard_layout import PLANNER
+
+#: Seconds after its last leader or candidate until an election is assumed to have been removed on purpose.
+RETIRED_SECONDS = 3600.0
+_REMEMBERED_MAX = 200
+
+
+class Vacancies:
+    """Tracks the elections in one copy of the state. Only the loop's thread may use it."""
+
+    def __init__(self, machine: Machine, clock: Callable[[], float]) -> None:
+        self._machine = machine
+        self._clock = clock
+        #: By election: when it is retired, and since when it is known to be vacant.
+        self._retired_at: dict[str, float] = {}
+        self._vacant_since: dict[str, float] = {}
+
+    def remember(self, name: str, active_at: float) -> None:
+        # A shard set without a planner is reported through its unowned items.
+        if not name.startswith(PLANNER) and (name in self._retired_at or len(self._retired_at) < _REMEMBERED_MAX):
+            self._retired_at[name] = min(active_at, self._clock()) + RETIRED_SECONDS
+
+    def update(self, names: Iterable[str]) -> dict[str, float]:
+        """Remember the elections `names`. Return the seconds for which each vacant election has had no candidate."""
+        now = self._clock()
+        for name in filter(self._has_candidate, [*self._retired_at, *names]):
+            self.remember(name, now)
+        self._retired_at = {name: at for name, at in self._retired_at.items() if now < at}
+        vacant = (name for name in self._retired_at if not self._has_candidate(name))
+        self._vacant_since = {name: self._vacant_since.get(name, now) for name in vacant}
+        return {name: now - since for name, since in self._vacant_since.items()}
+
+    def _has_candidate(self, name: str) -> bool:
+        lock = self._machine.locks.record(ELECTION + name)
+        return lock is not None and bool(lock.holders or lock.queue)

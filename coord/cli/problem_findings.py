@@ -1,0 +1,27 @@
+"""Presents the group's problems as findings of `coord doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from coord._features.problems.find import problems_in
+from coord._member.member_problems import tolerance_text
+from coord._member.problem_kinds import CRITICAL, MEMBER_KINDS, NOTICE
+from coord.cli.checks import ERROR, PASSED, WARNING, Finding
+
+#: Seconds to wait for the jobs to be read.
+PROBLEM_SECONDS = 10.0
+_WHY = "`coord status` and the dashboard list the same problems."
+
+
+def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield a finding for each problem. A problem of the application's own work is only a warning."""
+    problems = problems_in(status)
+    for problem in problems:
+        has_failed = problem.severity == CRITICAL or (problem.kind in MEMBER_KINDS and problem.severity != NOTICE)
+        found = str(problem._replace(remedy=""))
+        yield Finding("health", ERROR if has_failed else WARNING, found, _WHY, problem.remedy)
+    if not problems:
+        tolerance = status.get("failure_tolerance")
+        yield Finding("health", PASSED, "no problems" + (f". {tolerance_text(tolerance)}" if tolerance else ""), _WHY)

@@ -1,0 +1,89 @@
+"""Three hosts with a shared secret and default options, and an operator's shell that lacks their variables."""
+
+import json
+import re
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+
+from cli.harness import environment, run
+from support.ports import free_port
+from support.waiting import MAX_WAIT
+
+NAMES = "web-1", "web-2", "web-3"
+SECRET = "5e" * 16 + "0123456789abcdef" * 2
+
+
+class Hosts(ExitStack):
+    def __init__(self, directory, thresholds):
+        super().__init__()
+        self.directory = directory
+        self.thresholds = thresholds
+        self.addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in NAMES}
+        self.ports = {name: free_port() for name in NAMES}
+        self.running = {}
+
+    def start(self, name, **changes):
+        variables = {
+            "COORD_NAME": name,
+            "COORD_DATA_DIR": str(self.directory / name),
+            "COORD_PEERS": self.peers(),
+            "COORD_BIND": self.addresses[name],
+            "COORD_SECRET": SECRET,
+            "COORD_METRICS": str(self.ports[name]),
+        }
+        command = [sys.executable, Path(__file__).with_name("host.py"), self.thresholds]
+        with self.file(name, "log").open("w") as log:
+            self.running[name] = subprocess.Popen(command, env=environment(**variables | changes), stderr=log)
+        self.enter_context(self.running[name])
+        self.callback(self.running[name].kill)
+
+    def peers(self):
+        return ",".join(f"{name}={address}" for name, address in self.addresses.items())
+
+    def kill(self, *names):
+        for name in names:
+            process = self.running.pop(name)
+            process.kill()
+            process.wait()
+
+    def restart(self, name, **changes):
+        self.kill(name)
+        self.start(name, **changes)
+
+    def file(self, name, suffix):
+        return self.directory / f"{name}.{suffix}"
+
+    def command(self, name, *arguments):
+        return run(*arguments, "-d", str(self.directory / name))
+
+    def remote_command(self, name, *arguments):
+        return run(*arguments, "--endpoints", self.addresses[name], COORD_SECRET=SECRET)
+
+    def status(self, name):
+        return json.loads(self.command(name, "status", "-o", "json").stdout or "{}")
+
+    def get(self, name, path):
+        """Return the status code and the body, or 0 and "" if the host does not respond."""
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[name]}/{path}", timeout=MAX_WAIT) as response:
+                return response.status, response.read().decode()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, error.read().decode()
+        except OSError:
+            return 0, ""
+
+    def exported_kinds(self, name):
+        return set(re.findall(r'^coord_problem\{.*kind="(.*?)".*\} [1-9]', self.get(name, "metrics")[1], re.MULTILINE))
+
+    def logged(self, name):
+        """Return the problems that the host has logged, and not logged as cleared."""
+        active = set()
+        for cleared, problem in re.findall(r": problem( cleared)?: (.*?: .*?)[:.]", self.file(name, "log").read_text()):
+            assert bool(cleared) == (problem in active), f"{name} has logged {problem!r} twice"
+            active ^= {problem}
+        return active

@@ -1,0 +1,161 @@
+"""Problems and their log, in virtual time and with the default thresholds."""
+
+import re
+from contextlib import suppress
+
+import pytest
+
+import coord
+import coord.testing
+from coord._backends.control.errors import CommandError
+from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.listing import with_states
+from coord._features.problems import monitor
+from coord._features.problems.find import find_problems
+from coord._member.problem_kinds import KINDS
+from coord._member.replica import member_of
+from coord.cli import ok_to_stop
+from support.checkout import ROOT
+
+
+class Observed:
+    """A group whose periodic tasks run once a second, which virtual time does not do by itself."""
+
+    def __init__(self, group):
+        self.group = group
+        self.lines = []
+        self.stopped = set()
+
+    def log(self, level, message, *arguments, **fields):
+        self.lines.append(message % arguments)
+
+    def advance(self, seconds):
+        for _ in range(seconds):
+            self.group.run(1)
+            for name in sorted(set("abc") - self.stopped):
+                for task in caller_of(self.group[name]).loop.periodic_tasks:
+                    if isinstance(task, monitor.ProblemMonitor):
+                        task()
+
+    def kill(self, name):
+        self.stopped.add(name)
+        self.group.kill(name)
+
+    def restart(self, name):
+        self.stopped.remove(name)
+        self.group.restart(name)
+
+    def kinds(self, name):
+        return {kind for kind, count in member_of(caller_of(self.group[name]).loop).counters.problems.items() if count}
+
+    def headings(self):
+        return sorted(re.match(r"(.*?: ){3}[^:.]*", line)[0] for line in self.lines)
+
+
+@pytest.fixture
+def site(monkeypatch):
+    with coord.testing.Group(virtual=True) as group:
+        group.leader()
+        observed = Observed(group)
+        monkeypatch.setattr(monitor, "_log", observed)
+        observed.advance(2)
+        yield observed
+
+
+def test_a_rolling_restart_logs_nothing(site):
+    for name in "abc":
+        site.kill(name)
+        site.advance(29)
+        site.restart(name)
+        site.advance(2)
+    site.advance(60)
+    assert site.lines == []
+
+
+def test_a_dead_member_is_logged_once_on_each_host_even_across_an_election(site):
+    site.kill("c")
+    site.advance(40)
+    site.group.partition(["a"], ["b"])
+    site.advance(10)
+    site.group.heal()
+    site.advance(60)
+    assert site.headings() == ["a: problem: member down: c", "b: problem: member down: c"]
+    site.lines.clear()
+    site.restart("c")
+    site.advance(10)
+    assert site.headings() == ["a: problem cleared: member down: c", "b: problem cleared: member down: c"]
+
+
+def test_a_partitioned_host_reports_only_its_own_state(site):
+    site.group.partition(["c"], ["a", "b"])
+    site.advance(15)
+    facts = caller_of(site.group["c"]).view.group_facts(1)
+    (problem,) = find_problems({"group": "g", "health": facts}, {})
+    assert (problem.kind, problem.scope) == ("quorum", "host")
+    assert "they may work without this one" in problem.remedy
+    assert site.kinds("a") == site.kinds("b") == {"member down"}
+
+
+def test_an_election_without_candidates_is_a_problem_for_an_hour(site, monkeypatch):
+    monkeypatch.setattr("coord._member.vacancies.RETIRED_SECONDS", 90)
+    leadership = site.group["a"].election("poller").campaign()
+    site.advance(100)
+    assert not site.kinds("b")
+    leadership.resign()
+    site.advance(70)
+    assert site.kinds("b") == {"no candidate"}
+    site.advance(35)
+    assert not site.kinds("b")
+
+
+def test_callers_that_time_out_are_a_problem_until_the_next_grant(site):
+    def time_out_for(seconds):
+        for _ in range(seconds // 5):
+            with suppress(coord.LockTimeout), site.group["b"].lock("billing", timeout=1):
+                pytest.fail("the lock is held")
+            site.advance(4)
+
+    with site.group["a"].lock("billing"):
+        site.advance(100)
+        time_out_for(50)
+        assert not site.kinds("c")
+        time_out_for(30)
+        assert site.kinds("c") == {"lock wait"}
+    with site.group["a"].lock("billing"):
+        time_out_for(15)
+        assert not site.kinds("c")
+
+
+@pytest.mark.parametrize("asks_leader", [True, False])
+def test_ok_to_stop_does_not_count_a_member_that_answered_just_before(site, monkeypatch, asks_leader):
+    group = site.group
+    leader = group.leader()
+    follower, victim = group.followers()
+    view = caller_of(leader if asks_leader else follower).view
+
+    class Connection:
+        def call(self, operation, timeout=1):
+            return {"operations": ["health"]} if operation == "status" else view.group_facts(timeout)
+
+    monkeypatch.setattr(ok_to_stop, "clock", caller_of(leader).loop.clock)
+    monkeypatch.setattr(ok_to_stop.time, "sleep", group.run)
+    assert ok_to_stop._await_fresh_answers(Connection(), follower.name, 10) == 0
+    group.pause(victim.name)
+    assert view.group_facts(1)["assessment"]["tolerance"] == 1
+    with pytest.raises(CommandError, match=f"Member {victim.name} does not respond"):
+        ok_to_stop._await_fresh_answers(Connection(), follower.name, 10)
+
+
+@pytest.mark.parametrize(
+    ("period", "late", "kinds"), [(60, 30, []), (60, 40, ["overdue"]), (86400, 300, []), (86400, 310, ["overdue"])]
+)
+def test_a_run_that_may_be_waiting_for_its_turn_is_not_overdue(period, late, kinds):
+    schedule = ScheduleSummary("report", period, "UTC", 1000, late, 0, period)
+    jobs = with_states({}, [], [schedule], [("coord/serving/worker", ["report/1"])], 1000 + late)
+    assert [problem.kind for problem in find_problems({"group": "g"}, jobs)] == kinds
+
+
+def test_the_manual_lists_each_kind_once():
+    tables = (ROOT / "docs/operations/problems.md").read_text(encoding="utf-8").partition("\n## ")[2]
+    assert sorted(re.findall(r"^\| `(.*?)` \|", tables, re.MULTILINE)) == sorted(KINDS)

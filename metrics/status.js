@@ -149,13 +149,15 @@ function problemRow(problem) {
     h("p", {}, h(href ? "a" : "b", {href}, name), " ", text, remedy && h("small", {}, withCode(remedy))));
 }
 
-function problemsSection({problems = [], problem_count: count = problems.length}) {
+function problemsSection({problems = [], problem_count: count = problems.length, health}) {
+  const tolerance = health?.assessment?.tolerance;
   const shown = problems.slice(0, limit("problems"));
   const tone = count ? (problems.some(problem => problemTone(problem) === "bad") ? "bad" : "warn") : view.stale ? "dim" : "good";
   const title = count ? plural(count, "problem") : view.stale ? "The current state is unknown" : "✓ No problems";
   return section("problems", {class: tone},
     h("h2", {id: "problems-title", "aria-live": "polite"}, title),
     h("ul", {}, shown.map(problemRow)),
+    !count && !view.stale && tolerance > 0 && note(`All members are healthy. The group tolerates ${plural(tolerance, "failure")}.`),
     showMore("problems", shown.length, problems.length, count),
     shown.length === problems.length && count > shown.length && note(`${number(count - shown.length)} more are not listed.`));
 }
@@ -613,7 +615,8 @@ async function load() {
     if (jobs.jobs && (!jobs.problem || jobs.jobs.length)) data.jobs = jobs;
     if (jobs.now && !jobs.problem) clockOffset = jobs.now - Date.now() / 1000;
     if (report.node && !report.problem) sample(report);
-    if (report.node) currentAt = Date.now() / 1000 - Math.max(report.age ?? 0, jobs.age ?? 0);
+    if (report.node) currentAt = report.state_age === null ? null
+      : Date.now() / 1000 - Math.max(report.age ?? 0, jobs.age ?? 0) - (report.state_age ?? 0);
     const problem = report.problem || jobs.problem;
     view.stale = problem ? `The data is stale: ${sentence(problem)}${dataAge()}` : "";
   } catch (error) {

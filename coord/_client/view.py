@@ -318,6 +318,7 @@ class HoldName(NamedTuple):
 def timeout_error(unsent: bool, seconds: float, why: str, leader: str | None) -> CoordError:
     """Build the error that `GroupView.no_answer` returns when a retry may succeed."""
     # Transactions drop the advice after the first "; ", because it does not apply to them.
+    seconds = round(seconds, 3)  # often the remainder of a longer timeout
     if unsent:
         return Unavailable(
             f"no answer within {seconds:g} s: {why}; the request had no effect and is safe to retry", leader=leader

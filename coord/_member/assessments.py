@@ -33,7 +33,7 @@ from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
 from coord.transports.base import DOWN, PeerEvent
 
-#: Seconds between a follower's requests, which make up for lost reports.
+#: Seconds between a follower's requests, which replace lost reports.
 _REQUEST_SECONDS = 5.0
 #: Seconds for which a request and its reports are valid, unless the election timeout is longer.
 _VALID_SECONDS = 15.0
@@ -77,6 +77,7 @@ class Assessments:
         self._number = replica.numbering.session >> 2
         self._requested_at = -math.inf
         self._received: Assessment | None = None
+        self._received_serial = 0
         self._serial = 0
         self._subscriptions: dict[str, _Subscription] = {}
         #: The end of the leader's log at `_marked_at`, and at the mark before that.
@@ -89,7 +90,7 @@ class Assessments:
         replica = self._replica
         core = replica.core
         if core.leading is not None:
-            return self._assess()
+            return None if self._awaits_first_answers() else self._assess()
         received = self._received
         if received is None or core.leader is None or replica.now > received.made_after + self._valid_seconds:
             return None
@@ -128,15 +129,15 @@ class Assessments:
             return
         if self._is_answered or replica.now >= self._requested_at + replica.options.election_timeout[1]:
             self._number += 1
-            self._serial = 0
+            self._received_serial = 0
             self._requested_at = replica.now
             replica.send(core.leader, Keepalive(core.term, NO_SESSION, self._number))
 
     def on_report(self, sender: Identity, report: HealthReport) -> None:
         core = self._replica.core
         is_expected = sender.name == core.leader and report.term == core.term and report.number == self._number
-        if is_expected and report.serial > self._serial:
-            self._serial = report.serial
+        if is_expected and report.serial > self._received_serial:
+            self._received_serial = report.serial
             self._received = Assessment(report.term, report.tolerance, report.members, self._requested_at)
 
     # -- on the leader
@@ -156,10 +157,7 @@ class Assessments:
 
     def _report_changes(self) -> None:
         replica = self._replica
-        if not self._subscriptions:
-            return
-        # Until the followers have acknowledged the term's first entry, a healthy group seems unable to commit.
-        if not replica.core.is_established_leader and not self._overdue_index:
+        if not self._subscriptions or self._awaits_first_answers():
             return
         term, tolerance, members, _ = self._assess()
         conditions = tolerance, [member[:2] for member in members]
@@ -171,6 +169,14 @@ class Assessments:
                 self._subscriptions[name] = subscription._replace(reported=conditions)
                 replica.send(name, HealthReport(term, subscription.number, self._serial, tolerance, members))
 
+    def _awaits_first_answers(self) -> bool:
+        """Return whether this leader is so new that healthy members may not have stored its first entry."""
+        core = self._replica.core
+        if core.now - core.led_since > core.settings.election_timeout[1]:
+            return False
+        connected = (core.progress_of(name) for name in core.others if name in self._peer_monitor.connected)
+        return not core.is_established_leader or any(progress and not progress.match for progress in connected)
+
     def _assess(self) -> Assessment:
         core = self._replica.core
         members = tuple(map(self._condition_of, core.membership.members))
@@ -180,7 +186,7 @@ class Assessments:
     def _condition_of(self, name: str) -> MemberCondition:
         core = self._replica.core
         if name == core.name:
-            return MemberCondition(name, DISK if core.disk_stalled() else HEALTHY, 0)
+            return MemberCondition(name, DISK if self._replica.storage.full or core.disk_stalled() else HEALTHY, 0)
         progress = core.progress_of(name)
         if progress is None or not progress.has_answered(core.now - core.settings.election_timeout[1]):
             return MemberCondition(name, self._why_silent(name), _SILENCE_MAX)

@@ -19,7 +19,7 @@ _FAULTS = {
     DISK: (
         "disk",
         "cannot write its log, because its disk is full or stalled",
-        "Free up space on its host, or check the disk. The member then resumes by itself.",
+        "Free up space on its host, or check the disk. The member then resumes automatically.",
     ),
     BEHIND: (
         "member behind",
@@ -38,8 +38,8 @@ _FAULTS = {
     ),
 }
 _LOST_MAJORITY = (
-    "Run `coord status` on the other hosts, because they may work without this one. Start them, or repair the network. "
-    "Use `coord recover` only after you have verified that a majority is stopped and will never return."
+    "Run `coord status` on the other hosts, which may still have a quorum. Start any stopped host, or repair the "
+    "network. Use `coord recover` only after you have verified that a majority is stopped and will never return."
 )
 
 
@@ -88,7 +88,9 @@ def _reported_by_leader(group: str, assessment: LeaderFacts, facts: GroupFacts) 
     tolerance = assessment["tolerance"]
     if tolerance < 0:
         text = f"The group cannot commit, because too few voters are healthy. {describe_faults(assessment)}"
-        yield Problem("quorum", group, text.strip(), "Repair these members, as `coord status` describes.", CRITICAL)
+        yield Problem(
+            "quorum", group, text.strip(), "Writes resume once a majority is healthy. Repair these members.", CRITICAL
+        )
     for name, condition in assessment["conditions"].items():
         # A member that cannot store a new term does not respond at all, and only that member knows why.
         is_own_disk = name == facts["member"] and facts["has_disk_fault"]
@@ -105,7 +107,7 @@ def _fault(name: str, condition: str) -> str:
 def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
     kind, _, remedy = _FAULTS.get(condition, _FAULTS[SILENT])
     if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
-        remedy = "The group replaces it by itself. Check that enough replicas are running."
+        remedy = "The group replaces it automatically. Check that enough replicas are running."
     severity = NOTICE if condition == BEHIND else WARNING
     return Problem(kind, name, _fault(name, condition), remedy.format(name=name), severity)
 
@@ -114,8 +116,7 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
     name = facts["member"]
     if facts["refusal"]:
         text = f"Member {name!r} is {facts['refusal']}."
-        is_known = "incarnation" in facts["refusal"]  # see `rejection_reason`
-        remedy = _of_member(name, WRONG_DATA, facts).remedy if is_known else "See docs/operations/members.md."
+        remedy = _of_member(name, WRONG_DATA, facts).remedy
         return Problem("refused", name, text, remedy, CRITICAL, HOST)
     if facts["key_failure"]:
         text = f"Member {name!r} has no known leader, because its handshakes fail; {facts['key_failure']}."

@@ -13,7 +13,7 @@ GROUP = "group"
 CRITICAL = "critical"
 #: Something has failed, and needs attention.
 WARNING = "warning"
-#: The state is deliberate, or usually ends by itself.
+#: The state is deliberate, or usually needs no action.
 NOTICE = "notice"
 SEVERITIES = CRITICAL, WARNING, NOTICE
 

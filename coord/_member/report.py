@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from coord._client.counters import Counters
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Waiting
+from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
 from coord._consensus.machine.transaction_table import INTENT, Decision
 from coord._consensus.paxos import fields
 from coord._consensus.paxos.engine import Paxos
@@ -64,12 +64,11 @@ class LockView(NamedTuple):
     queue: Sequence[Waiting]
     #: The (session, request) of each holder that caches the lock.
     cached: Container[tuple[int, int]] = ()
-    #: See `LockRecord.timeouts`.
-    timeouts: tuple[int, int] | None = None
+    timeouts: Timeouts | None = None
 
     def awaited_since(self) -> float:
         starts = [one.requested_at for one in self.queue[:_REQUESTS_MAX]]
-        return min([*starts, self.timeouts[0] if self.timeouts else math.inf])
+        return min([*starts, self.timeouts.first_requested_at if self.timeouts else math.inf])
 
 
 def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict[str, Any]:
@@ -169,6 +168,7 @@ class Report:
             "term": core.term,
             "leader": core.leader,
             "quorum_ok": self._status.quorum_ok(),
+            "state_age": age if (age := self._status.age(replica.now)) < math.inf else None,
             "health": self._status.facts(),
             "quorum": majority(len(core.voters)),
             "commit_index": core.commit,
@@ -291,9 +291,13 @@ def _lock(lock: LockView, now: int) -> dict[str, Any]:
             for waiting in lock.queue[:_REQUESTS_MAX]
         ],
         "queue_count": len(lock.queue),
-        **({"timeouts": _timeouts(*lock.timeouts, now)} if lock.timeouts else {}),
+        **({"timeouts": _timeouts(lock.timeouts, now)} if lock.timeouts else {}),
     }
 
 
-def _timeouts(first: int, last: int, now: int) -> dict[str, float]:
-    return {"first": (now - first) / NANOSECONDS, "last": max(0, now - last) / NANOSECONDS}
+def _timeouts(timeouts: Timeouts, now: int) -> dict[str, float]:
+    return {
+        "count": timeouts.requests,
+        "first": (now - timeouts.first_requested_at) / NANOSECONDS,
+        "last": max(0, now - timeouts.last_given_up_at) / NANOSECONDS,
+    }

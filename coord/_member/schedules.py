@@ -88,8 +88,9 @@ class ScheduleIndex:
         return self._pauses.decode(list(filter(is_pause_path, self._keys(RETRY_DELAYS))), complete)
 
     def serving(self) -> list[tuple[str, object]]:
-        """Return the items under SERVING."""
-        return [(key, _value(self._store.value(key))) for key in self._keys(SERVING)]
+        """Return one item under SERVING for each distinct value. The workers of one release have equal values."""
+        keys = {self._store.value(key): key for key in self._keys(SERVING)}
+        return [(key, _value(encoded)) for encoded, key in keys.items()]
 
     def _keys(self, prefix: str) -> Iterator[str]:
         return chain.from_iterable(self._store.key_blocks(prefix))

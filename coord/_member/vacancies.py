@@ -25,7 +25,7 @@ class Vacancies:
 
     def remember(self, name: str, active_at: float) -> None:
         # A shard set without a planner is reported through its unowned items.
-        if not name.startswith(PLANNER) and (name in self._retired_at or len(self._retired_at) < _REMEMBERED_MAX):
+        if not name.startswith(PLANNER):
             self._retired_at[name] = min(active_at, self._clock()) + RETIRED_SECONDS
 
     def update(self, names: Iterable[str]) -> dict[str, float]:
@@ -33,7 +33,8 @@ class Vacancies:
         now = self._clock()
         for name in filter(self._has_candidate, [*self._retired_at, *names]):
             self.remember(name, now)
-        self._retired_at = {name: at for name, at in self._retired_at.items() if now < at}
+        latest = sorted(self._retired_at.items(), key=lambda item: item[1])[-_REMEMBERED_MAX:]
+        self._retired_at = {name: at for name, at in latest if now < at}
         vacant = (name for name in self._retired_at if not self._has_candidate(name))
         self._vacant_since = {name: self._vacant_since.get(name, now) for name in vacant}
         return {name: now - since for name, since in self._vacant_since.items()}

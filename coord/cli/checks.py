@@ -157,16 +157,8 @@ def check_directory(setup: MemberSetup) -> Finding:
     whose = f"{path} belongs to member {identity.name!r} of group {identity.group!r}"
     if other_owner(path) is not None:
         whose += f", which must run as user {owner}"
-    if setup.name is None and setup.reported is None and identity.name != ALONE and not setup.wanted_voters:
-        return Finding(
-            "directory",
-            WARNING,
-            f"{whose}. The member is not {'accepting commands' if setup.pid else 'running'}, "
-            "and no settings were passed",
-            "Without the member's settings, the group-related checks assume a single-member group.",
-            f"Pass the member's settings to this command: --name {identity.name}, --bind, --peers ...",
-        )
-    if setup.name not in (None, identity.name) or identity.group != setup.group:
+    is_mismatched = setup.name not in (None, identity.name) or identity.group != setup.group
+    if is_mismatched and check_unknown_group(setup) is None:
         return Finding(
             "directory",
             ERROR,
@@ -175,6 +167,26 @@ def check_directory(setup: MemberSetup) -> Finding:
             "Give each member its own directory, or correct --name and --group.",
         )
     return Finding("directory", PASSED, whose + (f", run by process {setup.pid}" if setup.pid else ""), why)
+
+
+def check_unknown_group(setup: MemberSetup) -> Finding | None:
+    """Fail if neither the settings nor a running member describe the directory's group. Otherwise return None."""
+    if setup.name is not None or setup.reported is not None or setup.wanted_voters:
+        return None
+    try:
+        identity = read_identity(OsFiles(), setup.data_dir)
+    except (DamagedIdentity, OSError, CoordError):
+        return None  # `check_directory` reports it
+    if identity is None or identity.name == ALONE:
+        return None
+    return Finding(
+        "health",
+        ERROR,
+        f"member {identity.name!r} is not {'accepting commands' if setup.pid else 'running'}",
+        "The network and the group were not checked, because no settings were passed.",
+        "Start the application, or run this command on another host. To check a stopped member, pass its settings: "
+        f"--name {identity.name}, --bind, --peers ...",
+    )
 
 
 def existing_parent(path: str) -> str:
@@ -305,7 +317,7 @@ def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: floa
     answer = disk + lag + round_trip
     found = (
         f"election_timeout=({shortest:g}, {longest:g}), and responding to the leader takes up to {ms(answer)}: "
-        f"disk {ms(disk)}, lag {ms(lag)}, round trip {ms(round_trip)}"
+        f"disk {ms(disk)}, lag {ms(lag)}, round trip {ms(round_trip) if round_trip else 'not measured'}"
     )
     why = "If heartbeats arrive too late, followers replace a healthy leader."
     if shortest >= 10 * answer:

@@ -169,6 +169,9 @@ def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | 
     yield checks.check_lag(setup, lag)
     if rate is not None:
         yield checks.check_clock(setup, rate.error(), clock() - started_at)
+    if unknown := checks.check_unknown_group(setup):
+        yield unknown
+        return
     yield checks.check_port(setup)
     yield checks.check_advertised_address(setup)
     addresses = {name: address for name, address in setup.peers.items() if address}

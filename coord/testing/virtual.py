@@ -235,6 +235,7 @@ class VirtualLoop(Loop):
         if not self.runtime.wait(lambda: process.dead or process.paused_until <= simulation.timeline.now, timeout):
             raise Unavailable(f"Member {self.name!r} did not respond within {timeout:g} s because it is paused.")
         self.check()
+        process.replica.now = self.clock()
         result = function()
         self._schedule_iteration()
         return result

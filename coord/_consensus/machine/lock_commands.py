@@ -11,7 +11,7 @@ from coord._consensus.machine import commands, fields, replies
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.hold_ttls import Ttl
 from coord._consensus.machine.limits import Limits
-from coord._consensus.machine.lock_table import HoldRecord, LockRecord, LockTable, Waiting
+from coord._consensus.machine.lock_table import HoldRecord, LockRecord, LockTable, Timeouts, Waiting
 from coord._consensus.machine.recalls import CacheState
 from coord._consensus.machine.replies import Reply
 from coord._consensus.machine.sessions import SessionRecord
@@ -176,7 +176,8 @@ def _remove(
         table.remove_hold(lock, hold)
     elif waiting is not None:
         table.remove_waiting(lock, waiting)
-        lock.timeouts = lock.timeouts[0] if lock.timeouts else waiting.requested_at, now
+        earlier = lock.timeouts or Timeouts(0, waiting.requested_at, now)
+        lock.timeouts = Timeouts(earlier.requests + 1, earlier.first_requested_at, now)
     del session.requests[request]
     if successor:
         table.move_to_head(lock, successor)

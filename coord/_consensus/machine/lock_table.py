@@ -101,6 +101,14 @@ class LockEvent(NamedTuple):
     request: int
 
 
+class Timeouts(NamedTuple):
+    """The requests that have given up waiting for a lock since its last grant. Times are cluster time."""
+
+    requests: int
+    first_requested_at: int
+    last_given_up_at: int
+
+
 class LockRecord:
     """The state of a single lock.
 
@@ -131,9 +139,8 @@ class LockRecord:
         self.cache: CacheState | None = None
         #: This lock's contribution to the table's digest when that was last computed.
         self.digest = 0
-        #: For the requests that gave up since the last grant: when the first started waiting, and when the last gave
-        #: up. It only serves to report a hung holder, so digests and snapshots omit it.
-        self.timeouts: tuple[int, int] | None = None
+        #: This only serves to report a hung holder, so digests and snapshots omit it.
+        self.timeouts: Timeouts | None = None
 
     def free_slot(self, shared: bool, now: int) -> int:
         """Return the lowest slot that is available to an exclusive or shared request at `now`, or -1."""

@@ -325,9 +325,15 @@ def _can_decide(core: RaftState, membership: Membership, since: float) -> bool:
 
 
 def _too_few(core: RaftState, membership: Membership, change: MemberChange, since: float) -> str:
-    silent = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
+    unable = [name for name, record in membership.members.items() if record.voter and not _answers(core, name, since)]
     return (
         f"cannot {change.kind} {change.name!r}, because too few responsive voters would remain: "
-        f"there is no answer from {', '.join(silent)}, or the disk there is full. "
+        f"{', and '.join(_why_unable(core, name, since) for name in unable)}. "
         "Restore those members first, or force it"
     )
+
+
+def _why_unable(core: RaftState, name: str, since: float) -> str:
+    progress = core.progress_of(name)
+    has_answered = name == core.name or (progress is not None and progress.has_answered(since))
+    return f"the disk of {name} is full or stalled" if has_answered else f"there is no answer from {name}"

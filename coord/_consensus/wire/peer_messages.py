@@ -23,7 +23,7 @@ DISK = "disk"
 SILENT = "down"
 WRONG_KEY = "wrong-key"
 WRONG_DATA = "wrong-data"
-#: In the order of their numbers in a frame.
+#: In the order of their numbers in a frame. Readers reject other numbers, so a new condition needs a new message.
 CONDITIONS = HEALTHY, BEHIND, DISK, SILENT, WRONG_KEY, WRONG_DATA
 RESPONSIVE = HEALTHY, BEHIND, DISK
 

@@ -195,8 +195,9 @@ def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
 def _workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:
     workers = defaultdict(list)
     for path, value in serving:
+        worker = shown(path.removeprefix(SERVING))
         for definition in declared_in(value):
-            workers[definition.rpartition("/")[0]].append(shown(path.removeprefix(SERVING)))
+            workers[definition.rpartition("/")[0]].append(worker)
     return dict(workers)
 
 

@@ -27,16 +27,17 @@ def find_problems(
     outdated: why the report or `jobs` may be out of date.
     """
     found = [*_of_group(report, outdated), *work_problems(report, jobs, unserved)]
+    if why_outdated(report):  # the other hosts may be running every schedule on time
+        found = [problem for problem in found if problem.kind != "overdue"]
     return sorted(found, key=lambda problem: (SEVERITIES.index(problem.severity), KINDS.index(problem.kind)))
 
 
 def why_outdated(report: Mapping[str, Any]) -> str:
     """Return why the member that made the report may not have the group's current state, or ""."""
-    if "health" not in report:
-        return "" if report.get("quorum_ok", True) else "This host has no contact with a leader."
-    if report["health"]["leader"] is None:
+    facts = report.get("health")
+    if not (facts["leader"] if facts else report.get("quorum_ok", True)):
         return "This host has no contact with a leader."
-    return "This host is behind its leader." if report["health"]["is_outdated"] else ""
+    return "This host is behind its leader." if facts and facts["is_outdated"] else ""
 
 
 def problem_fields(problems: Sequence[Problem]) -> dict[str, Any]:

@@ -28,8 +28,6 @@ LASTING_SECONDS = 30.0
 _WORK_SECONDS = 10.0
 _WORK_SHARE = 0.001
 _WORK_SECONDS_MAX = 60.0
-#: These kinds describe a failed attempt to read the state, which a local copy does not have.
-_READER_KINDS = "unreachable", "stale"
 
 
 class ProblemLog:
@@ -41,18 +39,19 @@ class ProblemLog:
         self._since: dict[tuple[str, str], float] = {}
         self._logged: dict[tuple[str, str], Problem] = {}
 
-    def update(self, problems: Sequence[Problem], now: float, *, knows_members: bool) -> None:
+    def update(self, problems: Sequence[Problem], now: float, *, knows_members: bool = True) -> None:
         """Compare `problems` with the previous list. `knows_members` is false without the leader's assessment."""
         current = {(problem.kind, problem.name): problem for problem in problems}
         self._since = {key: self._since.get(key, now) for key in current}
-        troubled = {problem.name for problem in problems if problem.kind in MEMBER_KINDS and problem.scope == GROUP}
+        troubled = {problem.name for problem in problems if _is_from_leader(problem)}
         for key, problem in list(self._logged.items()):
-            # A member's problem has not cleared if it is merely hidden, or has turned into another one.
-            if key not in current and (problem.kind not in MEMBER_KINDS or (knows_members and key[1] not in troubled)):
+            # A member's problem has not cleared if it is merely unknown here, or has turned into another one.
+            may_persist = _is_from_leader(problem) and (not knows_members or problem.name in troubled)
+            if key not in current and not may_persist:
                 del self._logged[key]
                 _log.log(_level(problem), "%s: problem cleared: %s: %s.", self._name, *key, kind=problem.kind)
         for key, problem in current.items():
-            has_room = len(self._logged) < LISTED_MAX or problem.kind in MEMBER_KINDS
+            has_room = len(self._logged) < LISTED_MAX
             if key not in self._logged and has_room and now - self._since[key] >= LASTING_SECONDS:
                 self._logged[key] = problem
                 _log.log(_level(problem), "%s: problem: %s", self._name, str(problem), kind=problem.kind)
@@ -75,7 +74,8 @@ class ProblemMonitor:
         self._copy = copy
         self._facts = facts
         self._is_reporter = is_reporter
-        self._log = ProblemLog(loop.name)
+        self._group_log = ProblemLog(loop.name)
+        self._work_log = ProblemLog(loop.name)
         self._of_work: list[Problem] = []
         self._work_due = loop.clock() + _WORK_SECONDS
         self._problems: list[Problem] = []
@@ -89,22 +89,36 @@ class ProblemMonitor:
         report: dict[str, Any] = {"group": self._group}
         if self._facts is not None:
             report["health"] = self._facts()
+        elif not loop.engine.can_send:
+            report["problem"] = "This process cannot use the database."
         # In an outdated copy, every schedule seems overdue.
         if now >= self._work_due and loop.engine.can_send and not why_outdated(report):
-            self._of_work = self._check_work()
-            self._work_due = now + min(max(_WORK_SECONDS, (loop.clock() - now) / _WORK_SHARE), _WORK_SECONDS_MAX)
-        problems = find_problems(report, {}) + self._of_work
-        if problems != self._problems:
+            self._check_work(now)
+        of_group = find_problems(report, {})
+        if (problems := of_group + self._of_work) != self._problems:
             self._problems = problems
             self._count()
-        if self._is_reporter():
-            self._log.update(problems, now, knows_members=bool(report.get("health", {}).get("assessment")))
+        # Every process already logs an outage of its database.
+        if self._facts is not None:
+            self._group_log.update(of_group, now, knows_members=report["health"]["assessment"] is not None)
 
     def _count(self) -> None:
         counts = Counter(problem.kind for problem in self._problems)
-        self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind not in _READER_KINDS}
+        self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind != "stale"}
 
-    def _check_work(self) -> list[Problem]:
+    def _check_work(self, now: float) -> None:
+        try:
+            self._of_work = self._find_work_problems()
+        except Exception:
+            # Every host reads the same state, so an error here would otherwise stop the whole group.
+            _log.exception("%s: cannot check the jobs, elections and locks for problems. Retrying.", self._loop.name)
+            self._work_due = now + _WORK_SECONDS_MAX
+            return
+        self._work_due = now + min(max(_WORK_SECONDS, (self._loop.clock() - now) / _WORK_SHARE), _WORK_SECONDS_MAX)
+        if self._is_reporter():
+            self._work_log.update(self._of_work, now)
+
+    def _find_work_problems(self) -> list[Problem]:
         copy = self._copy
         now = self._loop.wall_clock()
         report = with_failures({"group": self._group, **work_report(copy)}, read_failures(copy.machine.store), now)
@@ -112,7 +126,7 @@ class ProblemMonitor:
 
 
 def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
-    """Return the result of `list_jobs` without the attempts, from the indexes that the metrics maintain anyway."""
+    """Return the result of `list_jobs` from the indexes of the metrics, without attempts and with only some workers."""
     index = copy.schedule_index
     summaries = job_summaries(copy, now)
     jobs = {summary.name: JobStatus(summary=summary) for summary in summaries}
@@ -123,3 +137,7 @@ def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
 
 def _level(problem: Problem) -> int:
     return logging.INFO if problem.severity == NOTICE else logging.WARNING
+
+
+def _is_from_leader(problem: Problem) -> bool:
+    return problem.kind in MEMBER_KINDS and problem.scope == GROUP

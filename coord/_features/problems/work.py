@@ -13,8 +13,9 @@ from coord._member.problem_kinds import NOTICE, PROCESS, Problem
 
 #: Waiting for a lock becomes a problem after this many seconds.
 LONG_WAIT_SECONDS = 60.0
-#: Callers of a lock count as still timing out for this many seconds after the last one did.
+#: Callers of a lock count as still timing out for at least this many seconds after the last one did.
 _TIMEOUT_SECONDS = 120.0
+_TIMEOUTS_MIN = 3
 #: A shard set's planner gets this many seconds to assign the items. It first waits up to 30 s for more workers.
 PLANNING_SECONDS = 45.0
 #: An election may have no candidate for this many seconds, as during a restart.
@@ -56,12 +57,20 @@ def _of_lock(lock: Mapping[str, Any]) -> Problem | None:
     if waiter is not None and waiter["waited"] >= LONG_WAIT_SECONDS:
         others = f" The queue has {lock['queue_count']} waiters." if lock["queue_count"] > 1 else ""
         text = f"{waiter['owner']} has waited {duration_text(waiter['waited'])} for {holders}.{others}"
-    elif timeouts and timeouts["first"] - timeouts["last"] >= LONG_WAIT_SECONDS and timeouts["last"] < _TIMEOUT_SECONDS:
-        text = f"For {duration_text(timeouts['first'])}, every caller has given up waiting for {holders}."
+    elif timeouts and _keep_timing_out(timeouts):
+        text = f"{timeouts['count']} calls in {duration_text(timeouts['first'])} have timed out waiting for {holders}."
     else:
         return None
     remedy = "If the holder hangs, restart its process or use `coord lock release`."
     return Problem("lock wait", lock["name"], text, remedy)
+
+
+def _keep_timing_out(timeouts: Mapping[str, float]) -> bool:
+    span = timeouts["first"] - timeouts["last"]
+    if timeouts["count"] < _TIMEOUTS_MIN or span < LONG_WAIT_SECONDS:
+        return False
+    # The problem must not clear between two calls of an infrequent caller.
+    return timeouts["last"] < max(_TIMEOUT_SECONDS, 2 * span / timeouts["count"])
 
 
 def _of_shards(report: Mapping[str, Any]) -> Iterator[Problem]:

@@ -207,6 +207,9 @@ def test_every_route_reports_the_event_until_it_is_repaired(event, thresholds, m
             check_listings(hosts, name, event)
         for name in hosts.running:
             check_commands(hosts, name, event)
+        for name in set(NAMES) - hosts.running.keys():
+            doctor = hosts.command(name, "doctor", "--seconds", "0.1")
+            assert doctor.returncode == 1 and f"member {name!r} is not running" in doctor.stdout
         check_client(hosts, event)
         event.repair(hosts)
         start_all()

@@ -10,7 +10,7 @@ import coord.testing
 from coord._backends.control.errors import CommandError
 from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import with_states
+from coord._features.jobs.listing import JobStatus, with_states
 from coord._features.problems import monitor
 from coord._features.problems.find import find_problems
 from coord._member.problem_kinds import KINDS
@@ -91,18 +91,18 @@ def test_a_partitioned_host_reports_only_its_own_state(site):
     site.group.partition(["c"], ["a", "b"])
     site.advance(15)
     facts = caller_of(site.group["c"]).view.group_facts(1)
-    (problem,) = find_problems({"group": "g", "health": facts}, {})
+    late = JobStatus("overdue", ScheduleSummary("report", 5, "UTC", 1000, 15, 0, 5), workers=["a"])
+    (problem,) = find_problems({"group": "g", "health": facts}, {"report": late})
     assert (problem.kind, problem.scope) == ("quorum", "host")
-    assert "they may work without this one" in problem.remedy
+    assert "may still have a quorum" in problem.remedy
     assert site.kinds("a") == site.kinds("b") == {"member down"}
 
 
-def test_an_election_without_candidates_is_a_problem_for_an_hour(site, monkeypatch):
+def test_an_election_without_candidates_is_a_problem_until_it_is_retired(site, monkeypatch):
     monkeypatch.setattr("coord._member.vacancies.RETIRED_SECONDS", 90)
-    leadership = site.group["a"].election("poller").campaign()
-    site.advance(100)
-    assert not site.kinds("b")
-    leadership.resign()
+    with site.group["a"].election("poller").lead():
+        site.advance(100)
+        assert not site.kinds("b")
     site.advance(70)
     assert site.kinds("b") == {"no candidate"}
     site.advance(35)
@@ -125,6 +125,34 @@ def test_callers_that_time_out_are_a_problem_until_the_next_grant(site):
     with site.group["a"].lock("billing"):
         time_out_for(15)
         assert not site.kinds("c")
+
+
+def test_an_infrequent_caller_is_reported_once_from_its_third_timeout(site):
+    with site.group["a"].lock("billing"):
+        for expected in 0, 0, 3, 3:
+            with pytest.raises(coord.LockTimeout), site.group["b"].lock("billing", timeout=1):
+                pass
+            site.advance(150)
+            assert len(site.lines) == expected
+
+
+def test_an_outage_is_logged_as_cleared_under_a_leader_that_sends_no_assessment(site, monkeypatch):
+    monkeypatch.setattr("coord._member.assessments.Assessments.on_request", lambda *arguments: None)
+    site.group.partition(["c"], ["a", "b"])
+    site.advance(40)
+    site.group.heal()
+    site.advance(10)
+    assert any(line.startswith("c: problem cleared: quorum") for line in site.lines)
+
+
+def test_a_new_leader_does_not_report_a_lost_quorum(site):
+    successor = member_of(caller_of(site.group.followers()[0]).loop)
+    member_of(caller_of(site.group.leader()).loop).transfer(successor.core.name)
+    for _ in range(2000):
+        site.group.run(0.0002)
+        assessment = successor.assessments.current()
+        assert assessment is None or assessment.tolerance >= 0
+    assert successor.core.is_established_leader
 
 
 @pytest.mark.parametrize("asks_leader", [True, False])

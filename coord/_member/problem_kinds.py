@@ -15,11 +15,10 @@ CRITICAL = "critical"
 WARNING = "warning"
 #: The state is deliberate, or usually needs no action.
 NOTICE = "notice"
-SEVERITIES = CRITICAL, WARNING, NOTICE
 
 #: The kinds that concern the members and the quorum.
 MEMBER_KINDS = "quorum", "refused", "disk", "member down", "member behind", "unknown"
-#: Worst first, within one severity.
+#: Causes come before their symptoms.
 KINDS = (
     "unreachable",
     *MEMBER_KINDS,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -210,5 +209,5 @@ def _state(job: JobStatus, now: float) -> str:
     if job.schedule is None:
         return "idle"
     # Live workers postpone a run while they are busy with many others.
-    turn = wait_limit(job.schedule.period or math.inf) if job.workers else 0.0
+    turn = wait_limit(job.schedule.period or 0.0) if job.workers else 0.0
     return "overdue" if job.schedule.overdue > LATE_SECONDS + turn else "scheduled"

@@ -9,7 +9,7 @@ from typing import Any
 from coord._features.jobs.listing import JobStatus
 from coord._features.problems.work import work_problems
 from coord._member.member_problems import member_problems
-from coord._member.problem_kinds import CRITICAL, HOST, KINDS, NOTICE, PROCESS, SEVERITIES, WARNING, Problem
+from coord._member.problem_kinds import CRITICAL, HOST, KINDS, NOTICE, PROCESS, WARNING, Problem
 
 #: A report or a log has at most this many problems.
 LISTED_MAX = 50
@@ -29,7 +29,7 @@ def find_problems(
     found = [*_of_group(report, outdated), *work_problems(report, jobs, unserved)]
     if why_outdated(report):  # the other hosts may be running every schedule on time
         found = [problem for problem in found if problem.kind != "overdue"]
-    return sorted(found, key=lambda problem: (SEVERITIES.index(problem.severity), KINDS.index(problem.kind)))
+    return sorted(found, key=lambda problem: (problem.severity != CRITICAL, KINDS.index(problem.kind)))
 
 
 def why_outdated(report: Mapping[str, Any]) -> str:

@@ -87,7 +87,7 @@ def test_status_members_leader(at: tuple[str, str]) -> None:
     lines = output("status", *at).splitlines()
     assert lines[0].startswith("group coord  leader node  quorum yes  commit ")
     header, row = (line.split() for line in lines[1:])
-    assert header == ["NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS"]
+    assert header == ["NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS", "HEALTH"]
     assert row[:4] == ["node", "leader", "1", "yes"]
     status = parsed("status", *at)
     assert (status["role"], status["quorum_ok"]) == ("leader", True)

@@ -40,7 +40,8 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
 
     def settled() -> bool:
         lines = output("status", *trio.at(*NAMES)).splitlines()
-        assert lines[0].startswith(f"group trio  leader {leader}  quorum yes  commit ")
+        if not lines[0].startswith(f"group trio  leader {leader}  quorum yes  commit "):
+            return False  # a member that is still connecting is listed as a problem
         rows.update({row[0]: row for row in (line.split() for line in lines[2:])})
         return len({(row[2], row[6], row[7]) for row in rows.values()}) == 1
 
@@ -48,9 +49,10 @@ def test_one_group_through_all_its_members(trio: Trio) -> None:
     assert [rows[name][1] for name in NAMES] == ["leader" if name == leader else "follower" for name in NAMES]
     assert {row[3] for row in rows.values()} == {"yes"}
     assert rows["b"][8].endswith("/b.sock")
-    # A follower knows little of the others, and does not pretend to.
+    # A follower knows only the leader's assessment of the others.
+    until(lambda: not parsed("status", *trio.at(follower))["problems"], "the leader's assessment")
     seen = {row[0]: row for row in (line.split() for line in output("status", *trio.at(follower)).splitlines()[2:])}
-    assert seen[other][1:8] == ["follower", "-", "-", "-", "-", "-", "-"]
+    assert seen[other][1:8] == ["follower", "-", "yes", "-", "-", "-", "-"]
     assert seen[leader][1:4] == ["leader", "-", "yes"]
     known = {member["name"]: (member["alive"], member["lag"]) for member in parsed("members", *trio.at(follower))}
     assert known == {leader: (True, None), follower: (True, None), other: (None, None)}

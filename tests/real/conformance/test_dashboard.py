@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from coord._features.dashboard import problems
+from coord._features.problems import work
 from mounting.viewer import Viewer, declare_failing_once
 from support.waiting import MAX_WAIT, until
 
@@ -33,7 +33,7 @@ def test_a_failing_job_is_found_paused_and_run_again(entry, here, connect):
 
 
 def test_only_waiting_for_a_lock_is_a_problem(here, connect, monkeypatch):
-    monkeypatch.setattr(problems, "LONG_WAIT_SECONDS", 0.0)
+    monkeypatch.setattr(work, "LONG_WAIT_SECONDS", 0.0)
     viewer, other = Viewer.of(here), connect("other")
 
     def wait_for_lock():

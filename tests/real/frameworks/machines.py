@@ -18,7 +18,7 @@ from support.ports import free_addresses
 
 PAGE = read("deploy")
 (APP,) = blocks(PAGE)
-KEY, _, _, _, _, SAVE = blocks(PAGE, "sh")
+KEY, *_, SAVE = blocks(PAGE, "sh")
 (UNIT,) = blocks(PAGE, "ini")
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord._features.dashboard import problems
+from coord._features.problems import work
 from coord._member.report import Report
 from coord.testing.participants import HookedParticipant
 from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, store_schedule  # noqa: F401
@@ -33,8 +33,8 @@ def test_the_page_shows_the_group_through_a_failover(tmp_path, browser):  # noqa
     with group, coord.connect(list(group.peers.values()), name="worker") as client, client.lock(HOSTILE) as hold:
         killed = group.leader()
         page = Page(browser, pages[killed.name])
-        page.until(lambda: page.fact("Raft leader") == killed.name and page.fact("Members up") == "3 of 3")
-        assert {row[0]: row[1] for row in page.rows("members")}[killed.name] == "Raft leader"
+        page.until(lambda: page.fact("Raft leader") == killed.name and page.fact("Healthy members") == "3 of 3")
+        assert {row[0][0]: row[1] for row in page.rows("members")}[killed.name] == "Raft leader"
         [[lock, holder, *_, token]] = page.until(lambda: page.rows("locks"))
         assert (lock, holder, token) == (HOSTILE, "worker", str(hold.token))
         page.until(lambda: page.fact("Loop lag").strip().endswith("s"), "it compares two reports")
@@ -54,11 +54,13 @@ def test_the_page_shows_the_group_through_a_failover(tmp_path, browser):  # noqa
         killed.kill()
         page.until(lambda: page.text("#connection").startswith("The server is unreachable."))
         page = Page(browser, pages[next(name for name in group.peers if name != killed.name)])
-        page.until(lambda: page.fact("Raft leader") not in (killed.name, "none", "") and len(page.rows("history")) > 1)
+        page.until(
+            lambda: page.fact("Raft leader") not in (killed.name, "none known", "") and len(page.rows("history")) > 1
+        )
         newest, previous, *_ = page.rows("history")
         assert previous[0] == killed.name
         assert newest[3], "the reason for the election"
-        page.until(lambda: page.fact("Members up") == "2 of 3" and not page.text("#connection"))
+        page.until(lambda: page.fact("Healthy members") == "2 of 3" and not page.text("#connection"))
 
 
 @pytest.mark.slow
@@ -70,13 +72,13 @@ def test_the_page_reports_a_lost_quorum(tmp_path, browser):  # noqa: F811
     with group:
         group.leader()
         page = Page(browser, f"http{address.removeprefix('tcp')}/")
-        page.until(lambda: page.text("#problems") == "✓ No problems")
+        page.until(lambda: page.text("#problems h2") == "✓ No problems")
         for each in lost:
             group.members[each].kill()
         page.until(lambda: page.texts("#problems .badge")[:1] == ["Quorum"])
-        known = {name: "follower", **dict.fromkeys(lost, "unreachable")}
-        page.until(lambda: {row[0]: row[1] for row in page.rows("members")} == known)
-        assert page.fact("Members up") == "1 of 3"
+        known = [["voter", "unknown"]] * 3
+        page.until(lambda: [row[1:3] for row in page.rows("members")] == known)
+        assert page.fact("Healthy members") == "unknown"
         page.click("#problems a")
         assert page.focused().get_attribute("id") == "members"
 
@@ -119,7 +121,7 @@ def test_a_follower_shows_the_work_of_the_group(site):
 
 
 def check_a_healthy_group(page):
-    page.until(lambda: page.fact("Members up") == "3 of 3" and page.text("#problems") == "✓ No problems")
+    page.until(lambda: page.fact("Healthy members") == "3 of 3" and page.text("#problems h2") == "✓ No problems")
     assert page.text("#title") == "shop"
     assert [name for name in page.sections() if name not in ("sessions", "keys")] == [
         "problems",
@@ -181,7 +183,7 @@ def check_locks_and_elections(page, holder, waiter):
         assert (name, owner, token) == ("checkout", holder.name, str(hold.token))
         assert re.fullmatch(rf"{waiter.name} \(\d+ m?s\)\nfor {holder.name}", waiting)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(problems, "LONG_WAIT_SECONDS", 0.0)
+            patch.setattr(work, "LONG_WAIT_SECONDS", 0.0)
             check_the_link_of_a_problem(page, "checkout")
     waited.result()
     page.until(lambda: "locks" not in page.sections())
@@ -224,9 +226,11 @@ def check_long_and_hostile_names(page, worker):
 def check_a_dead_member(page, workers):
     for worker in reversed(workers):
         worker.stop()
-    page.until(lambda: page.fact("Members up") == "2 of 3", "the follower misses the other follower")
+    page.until(lambda: page.fact("Healthy members") == "2 of 3", "the follower misses the other follower")
     members = [row[:3] for row in page.rows("members")]
-    assert members[1:] == [["web-2", "follower", "this member"], ["web-3", "unreachable", "disconnected"]]
+    assert members[2] == ["web-3", "follower", "down"]
+    assert page.fact("Failures tolerated") == "0"
+    assert "coord member replace web-3 ADDRESS" in page.texts("#problems code")
 
 
 def check_the_report_of_an_elastic_group(page):
@@ -256,12 +260,10 @@ def check_the_report_of_an_elastic_group(page):
 def check_the_report_of_an_older_member(page):
     def older_report(self, build=Report.build):
         report = build(self)
-        for member in report["members"]:
-            member["alive"] &= member["name"] != "web-3"  # it may have been heard during the transfer
-            del member["connected"]
+        del report["health"]
         newer = "jobs", "job_count", "schedules", "schedule_count", "shards", "shard_count", "election_count"
         return {key: value for key, value in report.items() if key not in newer}
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Report, "build", older_report)
-        page.until(lambda: page.fact("Members up") == "2 of 3, 1 unknown", "it does not guess")
+        page.until(lambda: page.fact("Healthy members") == "unknown", "it does not guess")

@@ -14,10 +14,11 @@ import coord
 import coord.testing
 from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard import actions, job_reader, problems
+from coord._features.dashboard import actions, job_reader
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.problems import find, work
 from coord._features.recipes.shards import planner
 from coord.contrib import dashboard
 from coord.metrics import http
@@ -183,15 +184,15 @@ def test_problems_are_ordered_and_bounded(here, viewer):
 def test_a_new_shard_set_is_a_problem_only_if_it_stays_without_owners(here, monkeypatch):
     monkeypatch.setattr(planner, "_STABLE_SECONDS", 3600.0)
     monkeypatch.setattr(planner, "_STABLE_SECONDS_MAX", 3600.0)
-    monkeypatch.setattr(problems, "PLANNING_SECONDS", 3600.0)
+    monkeypatch.setattr(work, "PLANNING_SECONDS", 3600.0)
     viewer = Viewer.of(here)
     here.shards("mail", count=4).on_assigned(lambda shard: shard.stopping.wait())
     report = until(lambda: (found := viewer.get("report.json")).get("shards") and found.get("elections") and found)
     assert report["shards"][0]["unowned"] == 4
     for changes, is_problem in ({}, 0), ({"elections": [], "election_count": 0}, 0), ({"elections": []}, 1):
-        kinds = [problem["kind"] for problem in problems.find_problems(report | changes, {})["problems"]]
+        kinds = [problem.kind for problem in find.find_problems(report | changes, {})]
         assert kinds.count("unserved") == is_problem, changes
-    monkeypatch.setattr(problems, "PLANNING_SECONDS", 0.0)
+    monkeypatch.setattr(work, "PLANNING_SECONDS", 0.0)
     viewer.await_problems(("unserved", "mail"))
 
 

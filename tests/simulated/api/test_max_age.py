@@ -74,13 +74,13 @@ def test_a_smaller_max_age_asks_the_leader():
             assert follower.config.age() <= 0.05
 
 
-def test_an_idle_follower_sends_only_answers_to_heartbeats_and_renewals():
+def test_an_idle_follower_sends_only_answers_to_heartbeats_renewals_and_health_requests():
     with Group(members=3, virtual=True) as group:
         group.run(5)
         before = [engine(node).counters.frames_sent for node in group.followers()]
         group.run(100 * HEARTBEAT)
         for node, sent in zip(group.followers(), before, strict=True):
-            assert engine(node).counters.frames_sent - sent <= 122
+            assert engine(node).counters.frames_sent - sent <= 122 + 3  # one health request every 5 s
 
 
 def test_a_follower_stays_fresh_before_protocol_version_3(monkeypatch):

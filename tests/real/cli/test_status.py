@@ -29,8 +29,8 @@ def trio(shared: Trio) -> Trio:
 
 
 def leader_of(lines: list[str]) -> str:
-    """Whom the first line names; "" while there is none."""
-    found = lines[0].split("  leader ")[-1].split()[0] if "  leader " in lines[0] else "none"
+    """Return the leader in the line that follows the problems, or "" while there is none."""
+    found = next((line.split()[3] for line in lines if line.startswith("group ") and "  quorum " in line), "none")
     return "" if found == "none" else found
 
 

@@ -64,7 +64,7 @@ def commits(seed):
     return Counter(reported.values())
 
 
-@pytest.mark.parametrize("seeds", [range(8), *slow(range(8, 25))], ids=["first", "more"])
+@pytest.mark.parametrize("seeds", [range(17, 25), *slow(range(17))], ids=["first", "more"])
 def test_all_databases_agree_and_no_branch_stays_prepared(seeds):
     assert sum(map(commits, seeds), Counter()).keys() == {"committed", "aborted", "in doubt"}
 

@@ -14,11 +14,13 @@ import zmq
 
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.sockets import AF_UNIX
-from coord.transports import contexts
+from coord.transports import contexts, nonblocking
 from coord.transports.address import Target
 from coord.transports.base import Arrival
+from coord.transports.direct import dial_inline
 from coord.transports.inline_connection import InlineConnection, InlineConnectionPool
 from coord.transports.link import Link, Services
+from coord.transports.notice_connection import NoticeConnection
 from coord.transports.poller import Poller
 from coord.transports.router import RECEIVE_BYTES
 from coord.transports.zeromq import ZeroMQTransport
@@ -99,6 +101,21 @@ class Dialer(ZeroMQTransport):
         if direct is None or direct.socket is None or target is None:
             return None
         return self.inline_pool.take(direct, target.endpoint)
+
+    def carries_notices(self, peer: str | None) -> bool:
+        """Return whether `peer` is this host's member, and has a direct connection. May be called from any thread."""
+        link = self._links.get(self._keyless_peer) if peer == self._keyless_peer else None
+        direct = None if link is None else link.direct
+        return direct is not None and direct.socket is not None and nonblocking.CAN_PEEK
+
+    def dial_for_notices(self, peer: str | None) -> NoticeConnection | None:
+        """Open another direct connection if `carries_notices` is true. Return None on failure."""
+        if not self.carries_notices(peer):
+            return None
+        link = self._links[self._keyless_peer]
+        if link.direct is None or link.reached is None or (connected := dial_inline(link.reached.endpoint)) is None:
+            return None
+        return NoticeConnection(connected, link.direct, self._max_frame_bytes, self._clock)
 
     def prepare_to_sleep(self, timeout: float) -> float:
         # Sending to a socket may clear its descriptor's signal that something has arrived, so check here.

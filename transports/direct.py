@@ -60,6 +60,11 @@ class Connection:
         """Send a frame. Return False if the buffer is full or the peer is gone. `socket` must not be None."""
         return self._write(LENGTH.pack(len(frame)) + frame)
 
+    def send_unbuffered(self, frame: bytes) -> bool:
+        """Send a frame, and return whether the peer can now read all of it. After False, the caller must hang up."""
+        data = LENGTH.pack(len(frame)) + frame
+        return self.socket is not None and not self._unsent and nonblocking.send(self.socket, data) == len(data)
+
     def _write(self, data: bytes) -> bool:
         assert self.socket is not None
         if self._unsent:

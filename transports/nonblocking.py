@@ -11,12 +11,15 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.polling import READABLE
 from coord._platform.sigpipe import NO_SIGNAL
 
 try:
@@ -45,6 +48,11 @@ def find(library: str | None, name: str) -> Any:
 
 
 _write, _send, _receive = find(None, "write"), find(None, "send"), find(None, "recv")
+_poll = find(None, "poll")
+#: Whether `input_check`, `peek` and `skip` are available. They have no fallback.
+CAN_PEEK = _poll is not None and _receive is not None
+_PEEK_BYTES = 4096
+_MSG_PEEK = int(socket.MSG_PEEK)
 
 
 def write(fd: int, data: bytes) -> None:
@@ -91,6 +99,24 @@ def _receive_as_usual(connection: socket.socket) -> bytes | None:
     except OSError as error:
         reraise_interrupt(error)
         return None
+
+
+def input_check(connection: socket.socket) -> Callable[[], int]:
+    """Return a thread-safe function whose result is 0 only if the socket is open and has nothing to read."""
+    request = ctypes.create_string_buffer(struct.pack("ihh", connection.fileno(), READABLE, 0))
+    return partial(_poll, request, 1, 0)
+
+
+def peek(connection: socket.socket) -> bytes:
+    """Return the first unread bytes of a non-blocking socket without consuming them, or b"" if there are none."""
+    buffer = ctypes.create_string_buffer(_PEEK_BYTES)
+    size = _receive(connection.fileno(), buffer, _PEEK_BYTES, _MSG_PEEK)
+    return buffer.raw[: max(size, 0)]
+
+
+def skip(connection: socket.socket, size: int) -> bool:
+    """Consume `size` bytes that `peek` has returned. Return False on failure."""
+    return bool(_receive(connection.fileno(), ctypes.create_string_buffer(_PEEK_BYTES), size, 0) == size)
 
 
 def pointer(address: int) -> Any:

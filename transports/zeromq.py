@@ -548,6 +548,11 @@ class ZeroMQTransport:
             return self._worker_port.is_open(route)
         return self._direct is not None and route in self._direct.workers
 
+    def worker_connection(self, route: bytes) -> Connection | None:
+        """Return the connection `route` if it is a direct connection through the `attach` address."""
+        connection = self._direct.accepted.get(route) if self._direct is not None else None
+        return connection if type(connection) is Connection and self.is_worker(route) else None
+
     def key_of(self, route: bytes) -> bytes:
         return routes.key_in(route) if self._auth.has_keys else b""
 

@@ -121,6 +121,7 @@ class HostMember(MemberBackend):
         assert directory is not None and isinstance(loop.transport, ZeroMQTransport)
         # The counters continue when the member moves to another process, and a move is not an election.
         replica.counters.first_leader_counts = False
+        replica.service.notices.channel_of = loop.transport.worker_connection
         replica.service.readiness = partial(why_not_accepting, loop)
         # A deployment that drops an election also restarts this member.
         for election, active_at in MetricsDirectory(directory.path).elections():

@@ -64,8 +64,9 @@ class ConfigMap(MutableMapping[str, Any]):
 
     Plain reads are monotonic and include this coordinator's own writes, but may lag the group by `age()` seconds. A
     member reads its local copy, and blocks only at startup until it has data. A client queries a member, except for
-    cached keys. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them
-    on disk.
+    cached keys. On Linux, a worker answers repeated reads from memory, with the result that its host's member would
+    return. With `linearizable=True`, a read first contacts a quorum. Writes block until a quorum has stored them on
+    disk.
 
     A write that times out raises `Unavailable` if it definitely had no effect, and `OutcomeUnknown` if it may have
     taken effect. Writes can also raise `QuotaExceeded` and `QueueFull`. Any call can raise `ClosedError`, `ForkedError`

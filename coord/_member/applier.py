@@ -146,6 +146,7 @@ class Applier:
 
     def publish(self) -> None:
         """Notify watches and clients of state changes, update this member's session, and complete waiting reads."""
+        self._service.notices.publish()
         if len(self._watches):
             changes = self._snapshots.changes(len(self._watches), self._replica.now)
             changed = bool(changes)

@@ -1,4 +1,4 @@
-"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads of a local copy."""
+"""The config map for asyncio. Writes do not use the thread pool, and neither do single-key reads from memory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from coord._client.proposals import Maker
 from coord._client.watches import Event
 from coord._consensus.machine import commands, fields
 from coord._consensus.machine.replies import OK
-from coord._consensus.machine.values import Value
+from coord._consensus.machine.values import Value, decode_value
+from coord._consensus.wire.client_messages import QueryResponse
 from coord._durations import in_seconds
 from coord._features import config_map as maps
 from coord._features import guesses
@@ -20,6 +21,7 @@ from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.local_view import LocalView
+from coord._features.calls.remote_view import RemoteView, record_of
 from coord._features.signatures import T
 from coord._features.watching import open_watch
 from coord._platform.event_loops import TaskWaiter
@@ -58,6 +60,8 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
+        if not linearizable and (answer := self._remembered(key, timeout, max_age, min_revision)):
+            return default if answer.value is None else decode_value(answer.value[1])
         return await self._read(partial(self.sync.get, key, default), linearizable, timeout, max_age, min_revision)
 
     async def entry(
@@ -70,6 +74,9 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, or None if the key does not exist."""
+        if not linearizable and (answer := self._remembered(key, timeout, max_age, min_revision)):
+            now = self._bridge.caller.view.group_time()
+            return None if answer.value is None else writes.entry_of(key, record_of(answer.value), now)
         entry: Entry | None = await self._read(
             partial(self.sync.entry, key), linearizable, timeout, max_age, min_revision
         )
@@ -229,6 +236,21 @@ class ConfigMap:
         return Watch(begin, self._bridge, prefix=prefix, timeout=timeout, callback=callback, on_end=on_end)
 
     # -- internal
+
+    def _remembered(
+        self, key: str, timeout: float | timedelta | None, max_age: object, min_revision: object
+    ) -> QueryResponse | None:
+        """Return a worker's remembered answer to a plain read, or None. Never blocks."""
+        caller = self._bridge.caller
+        if max_age is not None or min_revision is not None or caller.is_deferred or type(key) is not str:
+            return None
+        loop = caller.running_loop()
+        if not isinstance(view := caller.view, RemoteView):
+            return None
+        self._bridge.callbacks.bind()
+        caller.deadline(loop, timeout)  # an invalid timeout must fail even if the read does not wait
+        loop.check()
+        return view.remembered(key)
 
     async def _read(
         self,

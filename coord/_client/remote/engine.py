@@ -109,6 +109,8 @@ class Remote(EngineBase):
         self.granted: Callable[[], None] | None = None
         #: Called when this client leaves its group for a recovered or new one.
         self.group_changed: Callable[[], None] | None = None
+        #: Called when this client leaves its member.
+        self.member_changed: Callable[[], None] = lambda: None
         #: Writes that callers have sent as inline calls, with their send times.
         self.inline_writes: dict[Proposal, float] = {}
         #: The reason for the member's last rejection, and the time until which no commands are sent.
@@ -382,6 +384,7 @@ class Remote(EngineBase):
         return index + _BEHIND_MAX >= self.seen.value and not self.queries.cannot_move
 
     def on_disconnected(self) -> None:
+        self.member_changed()
         self._attached_to, self._attach_at = 0, float("inf")
         self._parts = []
         self._hold_until = 0.0

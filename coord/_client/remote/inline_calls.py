@@ -38,7 +38,7 @@ _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, comm
 #: Lock commands, and their usual replies. The caller passes those to the loop afterwards.
 _LOCK_REPLIES = {commands.ACQUIRE: (replies.GRANTED, replies.WAITING, replies.DENIED), commands.RELEASE: (replies.OK,)}
 #: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
-_READS = frozenset(("get", "count", "range", "revision"))
+_READS = frozenset(("get", "count", "range", "revision", "tracked_get", "tracked_range"))
 
 
 def address_for(remote: Remote, call: Proposal | Query) -> str | None:
@@ -59,7 +59,7 @@ def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
     if isinstance(call, Proposal):
         return call.kind in _WRITES and watched.is_written_by(call)
     name, arguments = call.arguments
-    if name == "get":
+    if name in ("get", "tracked_get"):
         return bool(watched.matching(arguments[0]))
     return watched.overlaps(arguments[0] if arguments else "")
 
@@ -90,15 +90,20 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     query. None means that the caller must use the general path.
     """
     try:
-        message = decode_from_member(frame, remote.connection.identity).message
+        sender, message = decode_from_member(frame, remote.connection.identity)
     except BadFrame:
+        return None
+    if type(message) is not Replies and type(message) is not QueryResponse:
+        return None
+    # A member to which the client switches from now on must have this index. One to which it has already switched may
+    # not, and answers that were remembered from that member could be older than this response.
+    remote.seen.raise_to(message.index)
+    if sender.name != remote.connection.member_name:
         return None
     if isinstance(call, Proposal):
         return _settle(remote, call, message) if type(message) is Replies else None
-    if type(message) is not QueryResponse or message.number != call.number or message.status == LATE:
-        return None
-    remote.seen.raise_to(message.index)
-    return message
+    is_answer = type(message) is QueryResponse and message.number == call.number and message.status != LATE
+    return message if is_answer else None
 
 
 def needs_sending(remote: Remote, proposal: Proposal) -> bool:
@@ -131,7 +136,6 @@ def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:
         return None
     if reply[0] == replies.CONFLICT and replies.lacks_value(reply):
         return None
-    remote.seen.raise_to(message.index)
     if remote.replied is not None:
         remote.replied(proposal, reply)
     if remote.granted is not None and reply[0] == replies.GRANTED:

@@ -88,6 +88,27 @@ def _undo_of(writes: Sequence[Write]) -> _Undo:
     return undo
 
 
+class ChangeCursor:
+    """A position in a store's changes. Unlike a watch, it also finds TTL renewals. Only the writer may use it."""
+
+    __slots__ = ("_rows", "_seen")
+
+    def __init__(self, version: _Version) -> None:
+        self._rows = version[_ROWS]
+        self._seen = version[_UNDO]
+
+    def advance(self, store: ConfigStore) -> list[str] | None:
+        """Return the keys that have changed since the last call, or None if a snapshot has replaced the contents."""
+        if self._rows is not store._rows:
+            return None
+        keys = []
+        while (undo := self._seen.next) is not None:
+            self._seen = undo
+            for write in undo.writes:
+                keys.append(write[0])
+        return keys
+
+
 class Frozen:
     """A point-in-time view of the store.
 
@@ -323,6 +344,9 @@ class ConfigStore:
         """Return the row of `key`, or None."""
         packed = self._rows.get(key)
         return None if packed is None else unpack(packed)
+
+    def cursor(self) -> ChangeCursor:
+        return ChangeCursor(self._version)
 
     def first_with(self, prefix: str) -> str | None:
         """Return the first key that starts with `prefix`, or None."""

@@ -104,6 +104,9 @@ KeyRow = tuple[str, "bytes | None", int, int, int, int, int]
 #: all earlier revisions were delivered, plus the changes of `revision` up to `key` in key order. With `reset`, the
 #: watch is receiving the existing keys at that revision instead of changes, and has received them up to `key`.
 WatchPosition = tuple[int, str, bool]
+#: The query that opens a notice connection, and the prefix of the queries whose answers the notices cover.
+NOTICES = "notices"
+TRACKED = "tracked_"
 
 
 def owner_of(name: str, instance: int) -> str:
@@ -201,6 +204,9 @@ class QueryRequest:
       keys with the prefix that sort after `after`, as of `revision`. Revision 0 means the current revision, which the
       answer returns for use with the next page. COMPACTED if the revision is too old. Without `values`, every value is
       b"".
+    - "notices" (): None. Sent inline, on a new connection. Each later frame on that connection is a key or a prefix in
+      UTF-8. Members of 0.5.0 and earlier answer UNSUPPORTED, also to the next two queries.
+    - "tracked_get" and "tracked_range": like "get" and "range", and the next change of the answer causes a notice.
     - "job_records" (prefix, selection, after): (whether there are more, rows). One page of a selection from
       `coord._consensus.machine.job_selection`. Members of 0.5.0 and earlier answer UNSUPPORTED.
     - "count" (prefix): the number of keys with the prefix.

@@ -63,6 +63,7 @@ from coord._consensus.wire.frame import may_be_same_group
 from coord._features.calls.caller import Caller
 from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
+from coord._features.calls.local_reads import LocalReads
 from coord._member.group_facts import GroupFacts
 from coord._member.membership_requests import FORCE, LEARNER
 from coord._platform.threads import copy_error
@@ -107,6 +108,9 @@ class RemoteView(ConsensusView):
         self._loop = loop
         caller.inline_write = inline_write
         self.caches = Caches(caches, loop.post)
+        self.local_reads = LocalReads(loop)
+        #: Like `LocalReads.find`, for callers that skip the bookkeeping of `caches`.
+        self.remembered: Callable[[str], QueryResponse | None] = _nothing if caches else self.local_reads.find
         self.config: ConfigReader = RemoteReader(self, None)
         #: The number of rows in the last range that `peek` has read.
         self._peeked_rows: float = 0
@@ -124,6 +128,7 @@ class RemoteView(ConsensusView):
     def begin(self) -> None:
         """Start maintaining the caches and the diagnosis. Called once, on the loop's thread."""
         self._loop.periodic_tasks.append(self.diagnosis.refresh)
+        self.local_reads.begin(self.remote)
         self.caches.begin(self.remote)
 
     # -- queries
@@ -328,12 +333,12 @@ class RemoteView(ConsensusView):
 
     def peek(self, keys: Sequence[str], done: Callable[[dict[str, KeyRecord | None]], None]) -> None:
         def get(key: str) -> None:
-            self._peek("get", (key,), lambda row: done({key: None if row is None else _record(row)}))
+            self._peek("get", (key,), lambda row: done({key: None if row is None else record_of(row)}))
 
         def on_page(page: Any) -> None:
             rows = {} if page is None else {row[0]: row for row in page[2]}
             self._peeked_rows = len(rows) or math.inf  # the client may lack the permission for the prefix
-            done({key: _record(rows[key]) for key in keys if key in rows})
+            done({key: record_of(rows[key]) for key in keys if key in rows})
             for key in keys:
                 if key not in rows:
                     get(key)
@@ -540,6 +545,7 @@ class RemoteReader:
         self._timeout = timeout
         self._linearizable = linearizable
         self._min_index = min_index
+        self._is_plain = not linearizable and not min_index
 
     @property
     def revision(self) -> int:
@@ -553,6 +559,9 @@ class RemoteReader:
         return count
 
     def value(self, key: str) -> bytes | None:
+        if self._is_plain and type(key) is str and (answer := self._view.remembered(key)):
+            row: KeyRow | None = answer.value
+            return None if row is None else row[1]
         record = self.get(key)
         return None if record is None else record.value
 
@@ -561,12 +570,12 @@ class RemoteReader:
             return None
         if (mirror := self._cached(key)) is not None:
             return self._record_read(mirror.copy.get(key), mirror)
-        row = self._query("get", key).value
+        row = self._read("get", key).value
         if row is None:
             self._view.caches.doubt()
             return None
         self._view.caches.saw(row[2])
-        return _record(row)
+        return record_of(row)
 
     def range(self, prefix: str = "") -> tuple[int, list[tuple[str, KeyRecord]]]:
         if (mirror := self._cached(prefix)) is not None:
@@ -587,7 +596,7 @@ class RemoteReader:
             if answer.status != OK:
                 return None
             has_more, rows = answer.value
-            found += [(row[0], _record(row)) for row in rows]
+            found += [(row[0], record_of(row)) for row in rows]
         self._view.caches.doubt()
         return found
 
@@ -617,11 +626,11 @@ class RemoteReader:
         found: list[tuple[str, KeyRecord]] = []
         after, revision, left = "", 0, 1
         while left:
-            answer = self._query("range", prefix, after, revision, values)
+            answer = (self._query if after else self._read)("range", prefix, after, revision, values)
             if answer.status == COMPACTED:
                 return None
             revision, left, rows = answer.value
-            found += [(row[0], _record(row)) for row in rows]
+            found += [(row[0], record_of(row)) for row in rows]
             if rows:
                 after = rows[-1][0]
             elif left:
@@ -633,6 +642,12 @@ class RemoteReader:
             return None
         self._view._loop.check()
         return self._view.caches.copy_of(text, self._min_index)
+
+    def _read(self, query_name: str, *arguments: Any) -> QueryResponse:
+        """Like `_query`, but a plain read may use a remembered answer."""
+        if self._is_plain:
+            return self._view.local_reads.read(self._query, query_name, *arguments)
+        return self._query(query_name, *arguments)
 
     def _query(self, query_name: str, *arguments: Any, optional: bool = False) -> QueryResponse:
         return self._view.query(
@@ -682,7 +697,11 @@ def _check_arguments(arguments: Sequence[Any]) -> None:
             raise ValueError(f"{argument!r:.100} is longer than {KEY_BYTES_MAX} bytes in UTF-8 or is invalid Unicode")
 
 
-def _record(row: KeyRow) -> KeyRecord:
+def _nothing(key: str) -> None:
+    return None
+
+
+def record_of(row: KeyRow) -> KeyRecord:
     _, value, revision, created, version, session, expires_at = row
     assert value is not None, "a range must not contain a deleted key"
     return KeyRecord(value, revision, created, version, session, expires_at, 0)

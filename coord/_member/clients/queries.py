@@ -35,6 +35,7 @@ from coord._consensus.wire.client_messages import (
     QUERY,
     REFUSED,
     ROWS_MAX,
+    TRACKED,
     UNSUPPORTED,
     Busy,
     KeyRow,
@@ -45,6 +46,7 @@ from coord._consensus.wire.job_summary import LOCK as JOB_LOCK
 from coord._consensus.wire.version import active
 from coord._member import queries
 from coord._member.clients.connections import AttachedClient, Connections
+from coord._member.clients.notices import Notices
 from coord._member.clients.register_calls import RegisterCalls, is_allowed, readable_by
 from coord._member.leader_history import LeaderHistory
 from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
@@ -107,7 +109,9 @@ class QueryService:
         membership_requests: MembershipRequests,
         report: Report,
         connections: Connections,
+        notices: Notices,
     ) -> None:
+        self._notices = notices
         self._status, self._leaders, self._registers = status, leaders, registers
         self._membership_requests, self._report = membership_requests, report
         self._replica = replica
@@ -234,7 +238,7 @@ class QueryService:
         if denied:
             self._answer(pending, DENIED, denied)
             return
-        is_plain_read = query.name in _READS and query.number <= PINGS and not query.linearizable
+        is_plain_read = query.name.removeprefix(TRACKED) in _READS and query.number <= PINGS and not query.linearizable
         if is_plain_read and self._status.is_loading(self._replica.now):
             self._held[pending] = None
             return
@@ -297,6 +301,16 @@ class QueryService:
             return COMPACTED, None
         rows, left = found
         return OK, (wanted, left, tuple(rows))
+
+    def _tracked_get(self, pending: _Pending, key: object) -> Reply:
+        self._notices.track(pending.client, _text(key), is_prefix=False)
+        return self._get(pending, key)
+
+    def _tracked_range(
+        self, pending: _Pending, prefix: object, after: object, revision: object, values: object
+    ) -> Reply:
+        self._notices.track(pending.client, _text(prefix), is_prefix=True)
+        return self._range(pending, prefix, after, revision, values)
 
     def _job_records(self, pending: _Pending, prefix: object, selection: object, after: object) -> Reply:
         if (select := SELECTIONS.get(_text(selection))) is None:
@@ -470,6 +484,8 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "get": QueryService._get,
     "count": QueryService._count,
     "range": QueryService._range,
+    "tracked_get": QueryService._tracked_get,
+    "tracked_range": QueryService._tracked_range,
     "job_records": QueryService._job_records,
     "lock": QueryService._lock,
     "locks": QueryService._locks,

@@ -83,6 +83,8 @@ _QUERIES: dict[str, list[Any]] = {
     **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness", "health")},
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
     "range": ["", "", 0, True],
+    "tracked_get": ["db/"],
+    "tracked_range": ["", "", 0, True],
     "locks": ["", ""],
     **{name: [TRANSACTION] for name in ("pins", "transaction", "transactions", "decided")},
     "stem": [ONE],

@@ -66,6 +66,7 @@ def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) 
         )
 
     until(complete, "all follow a")
+    until(lambda: not parsed("status", "-d", "a")["problems"], "all members are healthy")
     return text
 
 

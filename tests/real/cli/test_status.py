@@ -99,12 +99,12 @@ def test_a_stopped_node_does_not_hide_the_others(trio: Trio) -> None:
 
     def status_with_quorum():
         done = run("status", *trio.at(*NAMES))
-        return done if done.stdout.startswith("group") else None  # during an election, a warning comes first
+        return done if done.stdout.startswith("member down: c: ") else None
 
     done = until(status_with_quorum, "a quorum of the others")
     assert done.returncode == 1
     assert done.stderr.startswith(f"coord: no node is listening at ipc://{trio.path('c')}/control.sock")
-    assert [line.split()[0] for line in done.stdout.splitlines()] == ["group", "NAME", *NAMES]
+    assert [line.split()[0] for line in done.stdout.splitlines()[2:]] == ["group", "NAME", *NAMES]
 
 
 @pytest.fixture(scope="module")

@@ -216,3 +216,11 @@ def test_etcd_scale_counts_requests_and_serves_every_waiter() -> None:
     assert re.search(r"\| 4, idle \| .* \| 0 \|\n", run.stdout)
     requests = re.search(r"\| 4, each served once \| 4 in \d+ s \| yes \| ([\d.]+) \|", run.stdout)
     assert requests and float(requests[1]) >= 2, run.stdout
+
+
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
+def test_reads_are_compared_with_redis() -> None:
+    command = [sys.executable, "-m", "benchmarks.reads", "--rounds", "1", "--seconds", "0.05"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=LONG_WAIT)
+    assert run.returncode == 0, run.stderr
+    assert [len(re.findall(r"[\d.]+ [µm]s \|", row)) for row in run.stdout.splitlines()[2:]] == [2, 2, 1]

@@ -170,7 +170,7 @@ def check_directory(setup: MemberSetup) -> Finding:
 
 
 def check_unknown_group(setup: MemberSetup) -> Finding | None:
-    """Fail if neither the settings nor a running member describe the directory's group. Otherwise return None."""
+    """Return a finding if neither the settings nor a running member describe the directory's group."""
     if setup.name is not None or setup.reported is not None or setup.wanted_voters:
         return None
     try:
@@ -181,7 +181,7 @@ def check_unknown_group(setup: MemberSetup) -> Finding | None:
         return None
     return Finding(
         "health",
-        ERROR,
+        WARNING if setup.pid else ERROR,  # a running member may have another control address
         f"member {identity.name!r} is not {'accepting commands' if setup.pid else 'running'}",
         "The network and the group were not checked, because no settings were passed.",
         "Start the application, or run this command on another host. To check a stopped member, pass its settings: "

@@ -100,10 +100,10 @@ def test_a_member_with_a_custom_control_address(workdir: Path, start_node: Start
     arguments = ("--name", "a", "--bind", bind, "--peers", f"a={bind}", "-d", str(workdir / "data"))
     node = start_node(*arguments, "--control", f"ipc://{workdir}/elsewhere")
     _, findings = run_doctor("-d", str(workdir / "data"))
-    assert findings["directory"]["mark"] == WARNING
-    assert "--name a" in findings["directory"]["fix"]
+    assert findings["health"]["mark"] == WARNING
+    assert "--name a" in findings["health"]["fix"]
     _, findings = run_doctor(*arguments)
-    assert marks(findings, "directory", "port") == [PASSED, PASSED]
+    assert marks(findings, "health", "port") == [PASSED, PASSED]
     assert f"process {node.process.pid}" in findings["port"]["found"]
 
 

@@ -140,6 +140,8 @@ class QuotaExceeded(PermanentError):
 
     The message names the limit. Delete unused data, or raise the limit to the same value on every member. A group with
     `voters=` also rejects a client whose `session_ttl` is longer than its members'.
+
+    A value of several megabytes is rejected by the call that receives it, such as a transaction's `put`.
     """
 
 

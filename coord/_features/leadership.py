@@ -381,7 +381,13 @@ def _end_feed(loop: Loop, feed: _LeaderFeed) -> None:
 def encode(value: Any) -> bytes:
     """Encode a candidate's value. Raises ConfigurationError if it is too large, or ValueError if it cannot be
     stored."""
-    data = encode_value(value)
+    try:
+        data = encode_value(value)
+    except QuotaExceeded:
+        raise ConfigurationError(
+            f"The value is far above the limit of {LOCK_VALUE_BYTES_MAX} bytes. Publish a reference to the data "
+            "instead."
+        ) from None
     if len(data) > LOCK_VALUE_BYTES_MAX:
         raise ConfigurationError(
             f"The value has {len(data)} bytes, but the limit is {LOCK_VALUE_BYTES_MAX}. Publish a reference to the "

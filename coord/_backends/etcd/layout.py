@@ -91,14 +91,15 @@ def from_etcd(stored: bytes) -> bytes:
     Another program may have written the value in a different format. Such a value is decoded as a str if possible, and
     as bytes otherwise.
     """
+    limit = len(stored)  # coord's limits do not apply to the writes of other programs
     with suppress(ValueError, RecursionError):
         if stored.startswith(_PACKED):
-            return encode_value(decode_value(b64decode(stored[len(_PACKED) :], validate=True)))
-        return encode_value(json.loads(stored.decode()))
+            return encode_value(decode_value(b64decode(stored[len(_PACKED) :], validate=True)), limit=limit)
+        return encode_value(json.loads(stored.decode()), limit=limit)
     try:
-        return encode_value(stored.decode())
+        return encode_value(stored.decode(), limit=limit)
     except UnicodeDecodeError:
-        return encode_value(stored)
+        return encode_value(stored, limit=limit)
 
 
 def session_of(pair: Pair) -> int:

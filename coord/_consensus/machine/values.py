@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from coord.errors import UnstorableValue
+from coord.errors import QuotaExceeded, UnstorableValue
 
 #: Items are `Any`, because type checkers would otherwise reject valid values such as a `dict[str, list[int]]`.
 Value = None | bool | int | float | str | bytes | list[Any] | dict[str, Any]
@@ -21,6 +21,8 @@ Value = None | bool | int | float | str | bytes | list[Any] | dict[str, Any]
 #: How deep lists and dicts may nest. A list of plain values has depth 1.
 DEPTH_MAX = 64
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 64) - 1
+#: Twice the highest `max_value_bytes`. A smaller value is encoded, and then checked against the limit that applies.
+_ENCODED_BYTES_MAX = 2 << 20
 
 #: A pool of idle packers, and the size of their buffers.
 _packers: list[Any] = []
@@ -36,20 +38,34 @@ _ADVICE: dict[type, str] = {
 _BUILTIN_ADVICE = "cannot be stored. Use None, bool, int, float, str, bytes, list or dict."
 
 
-def encode_value(value: Value, path: str = "value") -> bytes:
+class _InvalidItem(Exception):
+    """An item of a value cannot be stored. The message gives the reason."""
+
+    #: The subscripts that lead to the item.
+    path = ""
+
+
+def encode_value(value: Value, path: str = "value", limit: int = _ENCODED_BYTES_MAX) -> bytes:
     """Encode `value` for a command. Raises UnstorableValue if the value cannot be stored.
 
-    `path` is the name used for the value in the error message.
+    path: the name used for the value in the error message.
+    limit: bounds the time and memory that encoding takes. A value with more items and characters than this raises
+        QuotaExceeded. Each of them takes at least one byte, so the result may be longer than `limit`.
     """
-    if type(value) is str or type(value) is bytes:  # the common case, with no nested values to check
+    if (type(value) is str or type(value) is bytes) and len(value) <= limit:  # the common case, with no nested values
         try:
             return pack(value)
         except UnicodeEncodeError:
             pass
-    found = _find_problem(value, 0)
-    if found is not None:
-        problem, steps = found
-        raise UnstorableValue(f"{path}{''.join(reversed(steps))}: {problem}")
+    try:
+        room = _check(value, 0, limit)
+    except _InvalidItem as error:
+        raise UnstorableValue(f"{path}{error.path}: {error}") from None
+    if room < 0:
+        raise QuotaExceeded(
+            f"{path} has more than {limit} bytes, which exceeds every limit on values, including max_value_bytes. "
+            "Nothing was changed. Keep the data elsewhere, and store a reference to it."
+        )
     return pack(value)
 
 
@@ -61,9 +77,10 @@ def decode_value(data: bytes) -> Value:
         raise UnstorableValue(f"Cannot decode the stored value: {error}") from error
     if type(value) is str or type(value) is bytes:
         return value
-    found = _find_problem(value, 0)
-    if found is not None:
-        raise UnstorableValue(f"Cannot decode the stored value: {found[0]}")
+    try:
+        _check(value, 0, len(data))
+    except _InvalidItem as error:
+        raise UnstorableValue(f"Cannot decode the stored value: {error}") from None
     return value
 
 
@@ -80,57 +97,74 @@ def pack(item: object) -> bytes:
     return packed
 
 
-def _find_problem(value: object, depth: int) -> tuple[str, list[str]] | None:
-    """Check whether `value` can be stored, and return None if it can.
+def _check(value: Any, depth: int, room: int) -> int:
+    """Return `room` minus the number of items and characters in `value`. Raises _InvalidItem if it cannot be stored.
 
-    Otherwise, return the reason and the path to the invalid item. The path lists the innermost step first.
+    The check stops as soon as the result is negative.
     """
     kind = type(value)
-    if value is None or kind is bool or kind is bytes:
-        return None
-    if isinstance(value, str) and kind is str:
-        return _find_surrogate(value)
-    if isinstance(value, int) and kind is int:
-        return None if INTEGER_MIN <= value <= INTEGER_MAX else ("int does not fit in 64 bits. Use a str.", [])
-    if isinstance(value, float) and kind is float:
-        return None if math.isfinite(value) else (f"float {value} cannot be stored. Use None or a str.", [])
+    if value is None or kind is bool:
+        return room
+    if kind is bytes:
+        return room - len(value)
+    if kind is str:
+        room -= len(value)
+        if not value.isascii() and room >= 0 and (position := _find_surrogate(value)) is not None:
+            raise _InvalidItem(f"str contains a lone surrogate at position {position}. Use bytes.")
+        return room
+    if kind is int:
+        if not INTEGER_MIN <= value <= INTEGER_MAX:
+            raise _InvalidItem("int does not fit in 64 bits. Use a str.")
+        return room
+    if kind is float:
+        if not math.isfinite(value):
+            raise _InvalidItem(f"float {value} cannot be stored. Use None or a str.")
+        return room
     if kind is list or kind is dict:
         if depth >= DEPTH_MAX:
-            return f"{kind.__name__} is nested deeper than {DEPTH_MAX} levels or contains itself. Flatten it.", []
-        return _find_problem_in_list(value, depth) if isinstance(value, list) else _find_problem_in_dict(value, depth)
-    return f"{kind.__name__} {_ADVICE.get(kind, _BUILTIN_ADVICE)}", []
+            raise _InvalidItem(
+                f"{kind.__name__} is nested deeper than {DEPTH_MAX} levels or contains itself. Flatten it."
+            )
+        room -= len(value)
+        return _check_list(value, depth + 1, room) if kind is list else _check_dict(value, depth + 1, room)
+    raise _InvalidItem(f"{kind.__name__} {_ADVICE.get(kind, _BUILTIN_ADVICE)}")
 
 
-def _find_problem_in_list(items: list[object], depth: int) -> tuple[str, list[str]] | None:
+def _check_list(items: list[object], depth: int, room: int) -> int:
     for position, item in enumerate(items):
-        found = _find_problem(item, depth + 1)
-        if found is not None:
-            found[1].append(f"[{position}]")
-            return found
-    return None
+        if room < 0:
+            break
+        try:
+            room = _check(item, depth, room)
+        except _InvalidItem as error:
+            error.path = f"[{position}]{error.path}"
+            raise
+    return room
 
 
-def _find_problem_in_dict(value: object, depth: int) -> tuple[str, list[str]] | None:
-    assert isinstance(value, dict)
-    for key, item in value.items():
+def _check_dict(items: dict[object, object], depth: int, room: int) -> int:
+    for key, item in items.items():
         if type(key) is not str:
-            return f"dict has a key of type {type(key).__name__}. Use str keys.", []
-        if _find_surrogate(key) is not None:
-            return f"dict key {_quoted(key)} contains a lone surrogate. Use valid Unicode keys.", []
-        found = _find_problem(item, depth + 1)
-        if found is not None:
-            found[1].append(f"[{_quoted(key)}]")
-            return found
-    return None
+            raise _InvalidItem(f"dict has a key of type {type(key).__name__}. Use str keys.")
+        room -= len(key)
+        if room < 0:
+            break
+        if not key.isascii() and _find_surrogate(key) is not None:
+            raise _InvalidItem(f"dict key {_quoted(key)} contains a lone surrogate. Use valid Unicode keys.")
+        try:
+            room = _check(item, depth, room)
+        except _InvalidItem as error:
+            error.path = f"[{_quoted(key)}]{error.path}"
+            raise
+    return room
 
 
-def _find_surrogate(text: str) -> tuple[str, list[str]] | None:
-    if text.isascii():
-        return None
+def _find_surrogate(text: str) -> int | None:
+    """Return the position of the first lone surrogate in `text`, or None."""
     try:
         text.encode()
     except UnicodeEncodeError as error:
-        return f"str contains a lone surrogate at position {error.start}. Use bytes.", []
+        return error.start
     return None
 
 

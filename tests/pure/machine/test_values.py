@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import math
 import random
+import tracemalloc
 from typing import Any
 
 import msgpack
@@ -12,7 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coord._backends.etcd.layout import from_etcd, to_etcd
 from coord._consensus.machine.values import DEPTH_MAX, UnstorableValue, Value, decode_value, encode_value
+from coord.errors import QuotaExceeded
+from coord.options import VALUE_BYTES_MAX
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]))
 LEAVES = (
@@ -151,3 +155,45 @@ def test_decoding_any_bytes_gives_a_value_or_the_named_error() -> None:
         values += 1
         assert same(decode_value(encode_value(value)), value)
     assert values > 1000
+
+
+@pytest.mark.parametrize("unit", ["x", "é", b"x", [None]], ids=ascii)
+def test_a_huge_value_is_refused_without_a_copy(unit):
+    huge = unit * (3 * VALUE_BYTES_MAX)
+    values = [huge, [huge], {"key": huge}, *([{huge: 1}] if isinstance(huge, str) else [])]
+    tracemalloc.start()
+    try:
+        for value in values:
+            with pytest.raises(QuotaExceeded, match=r"^flag has more than .* Nothing was changed"):
+                encode_value(value, "flag")
+        assert tracemalloc.get_traced_memory()[1] < len(huge)
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("double", [lambda item: [item, item], lambda item: {"": item, "b": item}])
+def test_a_value_that_repeats_itself_at_every_level_is_refused(double):
+    value = None
+    for _ in range(DEPTH_MAX):
+        value = double(value)
+    with pytest.raises(QuotaExceeded):
+        encode_value(value, limit=1000)
+
+
+@given(VALUES)
+def test_a_value_within_the_limit_is_never_refused(value):
+    encoded = msgpack.packb(value)
+    assert encode_value(value, limit=len(encoded)) == encoded
+
+
+def test_the_default_limit_exceeds_every_quota():
+    assert len(encode_value([bytes(VALUE_BYTES_MAX)])) > VALUE_BYTES_MAX
+
+
+def test_a_huge_value_that_another_program_stored_in_etcd_is_readable():
+    text = "x" * (3 * VALUE_BYTES_MAX)
+    binary = b"\xff" + text.encode()
+    assert decode_value(from_etcd(text.encode())) == text
+    assert decode_value(from_etcd(binary)) == binary
+    for value in ([text], [binary]):
+        assert decode_value(from_etcd(to_etcd(msgpack.packb(value)))) == value

@@ -311,10 +311,10 @@ def test_quotas(entry, create):
         with pytest.raises(coord.QuotaExceeded, match="transaction_bytes=2000"):
             t.commit()
         with pytest.raises(coord.QuotaExceeded, match="max_batch_bytes"):
-            cfg["huge"] = b"x" * 5_000_000
+            cfg["huge"] = b"x" * 1_500_000
         if not entry.is_aio:
             with pytest.raises(coord.QuotaExceeded, match="max_batch_bytes"):
-                cfg.put_async("huge", b"x" * 5_000_000)
+                cfg.put_async("huge", b"x" * 1_500_000)
         if entry.is_etcd:  # it does not count keys
             return
         cfg["a"], cfg["b"] = 1, 2
@@ -325,6 +325,16 @@ def test_quotas(entry, create):
         del cfg["a"]
         cfg["c"] = 3
         assert cfg.keys() == ["b", "c", "exact"]
+
+
+def test_a_value_far_above_the_limit_is_refused(here, cfg, prefix):
+    huge = [[bytes(1000)] * 100] * 100
+    for write in (lambda: cfg.put(prefix, huge), lambda: cfg.update(prefix, lambda old: huge)):
+        with pytest.raises(coord.QuotaExceeded, match="every limit"):
+            write()
+    with pytest.raises(coord.ConfigurationError, match="far above the limit of 4096"):
+        here.election(prefix, value=huge)
+    assert cfg.get(prefix) is None
 
 
 def test_timeouts_are_checked_and_zero_is_allowed(cfg):

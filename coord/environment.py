@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import fields
 from functools import partial
@@ -13,14 +13,16 @@ import coord.peer_list as peer_list
 from coord._backends.client import ClientBackend, process_name
 from coord._backends.postgres.address import parse
 from coord._backends.settings import Settings, merge, read
-from coord._backends.shared import SharedBackend
+from coord._backends.shared import MODES, SharedBackend, check_mode
 from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import CallerVar, HasCaller, caller_of
 from coord._features.calls.serving import Serving
 from coord._features.coordinator import Coordinator, backend_of
+from coord._features.healthcheck import watch_health
 from coord._platform import frameworks, setting_warnings, shutdown, variables
+from coord._platform.callbacks import check_sync
 from coord._platform.logs import Log, warn_in_test
 from coord._platform.paths import expand_path
 from coord._platform.strings import plain
@@ -65,6 +67,8 @@ def from_env(
     metrics: int | str | None = None,
     registry: Registry | Unset | None = GLOBAL_REGISTRY,
     stop_on_sigterm: bool = False,
+    mode: Literal["auto", "thread", "process"] = "auto",
+    healthcheck: Callable[[], object] | None = None,
 ) -> Client:
     """Return a handle on the deployment that the `COORD_*` environment variables describe. Starts nothing.
 
@@ -85,6 +89,10 @@ def from_env(
     options: COORD_OPTIONS replaces only the fields that it names.
     metrics: the port, or "address:port", for metrics and health checks. Among clients on one host, the first process
         to connect serves the metrics of all, and another process takes over when that one exits.
+    mode: where this host's member runs. With "process", a worker that holds the GIL does not stall the other workers.
+        A client runs no member, so the mode has no effect on it.
+    healthcheck: a function that is called periodically on a dedicated thread of each connected process. The process
+        keeps its session and locks only while the function returns a true value in time. It has no variable.
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.
@@ -92,6 +100,9 @@ def from_env(
     setting_warnings.log(setting_warnings.misspellings().values())
     if options is not None and not isinstance(options, Options):
         raise ConfigurationError(f"options must be a coord.Options object, got {type(options).__name__}.")
+    check_mode(mode)
+    if healthcheck is not None:
+        check_sync(healthcheck, "healthcheck")
     defaults = {
         "data_dir": data_dir,
         "endpoints": endpoints,
@@ -106,6 +117,7 @@ def from_env(
         "on_majority_lost": on_majority_lost,
         "insecure": insecure,
         "metrics": metrics,
+        "mode": mode,
     }
     given = {setting: plain(value) for setting, value in defaults.items() if value is not None}
     with _reporting_unprocessed_values(given):
@@ -121,6 +133,8 @@ def from_env(
     shutdown.exit_on_sigterm(stop_on_sigterm)
     caller, deployment = caller_of(here), _describe(settings, keys)
     caller.serving.explicit = True
+    if healthcheck is not None:
+        caller.at_each_start(partial(watch_health, here.session, healthcheck=healthcheck))
     # Not now, because applications often configure logging after they have imported their coordinator.
     caller.at_each_start(partial(_log_deployment, caller.serving, deployment, _describe_unused(settings)))
     caller.at_each_start(_LateVariables(caller.serving, settings, keys).watch)
@@ -149,7 +163,7 @@ class _LateVariables:
     def __init__(self, serving: Serving, settings: Settings, keys: Keys | None) -> None:
         self._serving = serving
         self._is_alone = settings.is_alone
-        self._in_effect = _as_variables(settings, keys)
+        self._in_effect = _as_variables(settings, keys) | {"COORD_MODE": settings.mode}
         self._seen = {name: variables.text(name) for name in variables.DEPLOYMENT}
 
     def watch(self, loop: Loop) -> None:
@@ -179,6 +193,14 @@ class _LateVariables:
 def _choose(defaults: dict[str, Any], options: Options | None) -> Settings:
     """Merge the variables and the file into `defaults`, and reject contradictions."""
     found, sources = read(os.environ)
+    mode = (variables.text("mode") or "").lower()
+    if mode in MODES:
+        found["mode"] = mode
+        sources["mode"] = "COORD_MODE"
+    elif mode:  # not an error, because an application may have its own variable of this name
+        setting_warnings.log(
+            [f"COORD_MODE is invalid. The mode remains {defaults['mode']!r}. Set it to auto, thread or process."]
+        )
     if "endpoints" in found:
         # The file and the defaults may describe a member. An image may also set COORD_DATA_DIR.
         conflicts = [name for name in _MEMBERSHIP if found.get(name) and sources[name] == variables.name_of(name)]
@@ -256,6 +278,7 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
         registry=registry,
         metrics=settings.metrics,
         insecure=settings.insecure,
+        mode=settings.mode,
         lazy=True,
         on_fork="attach",
         **{name: getattr(settings, name) for name in _MEMBERSHIP},

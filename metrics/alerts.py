@@ -276,7 +276,8 @@ ALERTS = (
         "5m",
         _STARVED,
         f"{_MEMBER} has an event loop lag of more than a quarter of the election timeout.",
-        "The application is probably holding the GIL. Run the member in its own process, with mode='process'.",
+        "The application is probably holding the GIL. Run the member in its own process, with mode='process' "
+        "or, for from_env, COORD_MODE=process.",
     ),
     Alert(
         "CoordLoopStalled",
@@ -335,7 +336,8 @@ ALERTS = (
         "5m",
         f"{per_node('coord_raft_commit_index - coord_raft_applied_index')} > 1000",
         f"{_MEMBER} has more than 1,000 committed entries left to apply, so its local reads are stale.",
-        "The member's process is overloaded. Run the member in its own process, with mode='process'.",
+        "The member's process is overloaded. Run the member in its own process, with mode='process' "
+        "or, for from_env, COORD_MODE=process.",
     ),
     Alert(
         "CoordDiskFull",

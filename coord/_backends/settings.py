@@ -61,6 +61,8 @@ class Settings:
     expect: int | None = None
     voters: int | None = None
     on_majority_lost: Literal["wait", "recover"] = "wait"
+    #: Only `from_env` sets the mode, because `coord node` is a separate process already.
+    mode: Literal["auto", "thread", "process"] = "auto"
     #: May contain a password.
     endpoints: Sequence[str] | str | None = field(default=None, repr=False)
     secret: str | None = field(default=None, repr=False)

@@ -42,6 +42,13 @@ _HANDED_OVER, _ENDED = 0.3, 0.8
 #: In an elastic group, half of that time is reserved for leaving the group, up to this many seconds.
 _LEAVE_RESERVE = 10.0
 
+MODES = ("auto", "thread", "process")
+
+
+def check_mode(mode: object) -> None:
+    if mode not in MODES:
+        raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
+
 
 class SharedBackend(ClientBackend):
     """Implements `coord._features.backend.Backend`. The host's member runs in this process or in another one."""
@@ -60,8 +67,7 @@ class SharedBackend(ClientBackend):
     ) -> None:
         """Create the backend. See `coord.open` for the arguments."""
         data_dir = config.data_dir
-        if mode not in ("auto", "thread", "process"):
-            raise ConfigurationError(f'mode={mode!r}: expected "auto", "thread" or "process"')
+        check_mode(mode)
         if mode == "process":
             require_posix('mode="process"', "Omit the mode to run the member on a thread")
         path = os.fspath(data_dir) if isinstance(data_dir, str | os.PathLike) else None

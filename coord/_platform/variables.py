@@ -20,7 +20,7 @@ TEXTS = (
 SWITCHES = ("insecure", "join", "leave_on_stop")
 COUNTS = ("expect", "voters")
 #: The variables that `from_env` reads once.
-DEPLOYMENT = (*TEXTS, *SWITCHES, *COUNTS, "peers", "options", "config", "endpoints", "secret")
+DEPLOYMENT = (*TEXTS, *SWITCHES, *COUNTS, "peers", "options", "config", "endpoints", "secret", "mode")
 #: Every variable that coord reads, without the prefix and in lower case.
 NAMES = (*DEPLOYMENT, "serve", "single_machine")
 BOOLEANS = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)

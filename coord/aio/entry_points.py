@@ -195,10 +195,13 @@ def from_env(
     metrics: int | str | None = None,
     registry: Registry | Unset | None = GLOBAL_REGISTRY,
     stop_on_sigterm: bool = False,
+    mode: Literal["auto", "thread", "process"] = "auto",
+    healthcheck: Callable[[], object] | None = None,
 ) -> Coordinator:
     """Return a handle on the deployment that the `COORD_*` variables describe. See `coord.from_env`.
 
     The first awaited call connects. `async with`, `start()` or a plugin also makes the process run background work.
+    `healthcheck` may be a coroutine function.
     """
     client = coord.environment.from_env(
         data_dir=data_dir,
@@ -218,8 +221,11 @@ def from_env(
         metrics=metrics,
         registry=registry,
         stop_on_sigterm=stop_on_sigterm,
+        mode=mode,
+        healthcheck=_on_event_loop(healthcheck, lambda: coordinator),
     )
-    return Coordinator(client)
+    coordinator: Coordinator = Coordinator(client)
+    return coordinator
 
 
 def _on_event_loop(

@@ -291,7 +291,7 @@ def check_lag(setup: MemberSetup, lag: float) -> Finding:
     if lag <= shortest / 4:
         return Finding("lag", PASSED, found, why)
     fix = "Give the process more CPU time." + (
-        ' Alternatively, run the member in its own process with mode="process" or coord node.' if running else ""
+        ' Alternatively, run the member in its own process with mode="process".' if running else ""
     )
     return Finding("lag", ERROR if lag >= shortest else WARNING, found, why, fix)
 

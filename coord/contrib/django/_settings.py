@@ -11,6 +11,8 @@ from django.conf import settings
 
 import coord
 from coord._platform import setting_warnings, variables
+from coord._platform.callbacks import check_sync
+from coord.contrib.django._connections import closing_connections
 from coord.errors import ConfigurationError
 
 
@@ -25,6 +27,10 @@ def from_settings() -> coord.Client:
     arguments = dict(given)
     if (base := getattr(settings, "BASE_DIR", None)) is not None:
         arguments.setdefault("data_dir", os.path.join(base, "coord-data"))
+    if (healthcheck := given.get("healthcheck")) is not None:
+        check_sync(healthcheck, "healthcheck")
+        # Otherwise, one broken database connection would fail every later check.
+        arguments["healthcheck"] = closing_connections(None)(healthcheck)
     try:
         return coord.from_env(**arguments)
     except ConfigurationError as error:

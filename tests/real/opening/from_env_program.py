@@ -4,6 +4,7 @@ import logging
 import os
 import queue
 import sys
+import threading
 import traceback
 import urllib.request
 
@@ -119,6 +120,35 @@ def shares_the_metrics_port():
     pid = fork(child)
     until(lambda: here.config.get("attached"), "the child attaches")
     here.stop()
+    join(pid)
+
+
+def checks_its_health():
+    def is_healthy():
+        results.append(not unhealthy.is_set())
+        return results[-1]
+
+    def loses_and_regains_the_session():
+        until(lambda: checked.session.state == "VALID", "a session")
+        unhealthy.set()
+        until(lambda: False in results, "a failed check")
+        until(lambda: checked.session.state != "VALID", "the end of the lease")
+        unhealthy.clear()
+        until(lambda: checked.session.state == "VALID", "the recovery")
+
+    def run():
+        checked.start(MAX_WAIT)
+        loses_and_regains_the_session()
+        checked.stop()
+
+    os.environ["COORD_OPTIONS"] = "session_ttl=2 heartbeat=0.05 election_timeout=[0.3,0.6]"
+    unhealthy = threading.Event()
+    results = []
+    checked = coord.from_env(mode="process", healthcheck=is_healthy)
+    checked.start(MAX_WAIT)
+    pid = fork(run)
+    checked.stop()
+    run()
     join(pid)
 
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import queue
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -13,12 +16,17 @@ import pytest
 import coord
 import coord.aio
 from cli.harness import STEADY, Process, environment, error_line, output, run
+from coord._backends.helper import Helper
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import backend_of
 from coord.environment import command_variables
 from coord.testing import in_memory
 from support.checkout import ROOT, TESTS
 from support.etcd_servers import Etcd
+from support.node_group import QUICK
 from support.ports import free_addresses, free_port
 from support.waiting import LONG_WAIT, MAX_WAIT
+from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 SECRET = "17" * 32
 
@@ -35,6 +43,8 @@ def deployment(request):
     elif request.param == "client":
         with start_member(address := next(free_addresses())):
             yield {"COORD_ENDPOINTS": address, "COORD_GROUP": "orders", "COORD_SECRET": SECRET}
+    elif request.param == "postgres":
+        yield {"COORD_ENDPOINTS": f"postgresql://app@127.0.0.1:{request.getfixturevalue('postgres').port}/one"}
     else:
         with Etcd(1, "--unsafe-no-fsync", "--bcrypt-cost=4") as etcd:
             etcd.call("auth/user/add", name="root", password="hunter2")
@@ -78,6 +88,84 @@ def test_forks_and_restarts(deployment, directory):
 @pytest.mark.parametrize("deployment", ["client", "etcd"], indirect=True)
 def test_clients_share_the_metrics_port(deployment, directory):
     run_program("shares_the_metrics_port", directory, COORD_METRICS=str(free_port()), **deployment)
+
+
+@pytest.mark.parametrize(
+    "deployment",
+    ["client", *(pytest.param(name, marks=pytest.mark.slow) for name in ("open", "etcd", "postgres"))],
+    indirect=True,
+)
+def test_the_health_check_applies_after_a_fork_and_a_restart(deployment, directory):
+    run_program("checks_its_health", directory, **deployment)
+
+
+@pytest.mark.parametrize(
+    ("mode", "variable", "has_helper"),
+    [("process", "", True), ("thread", "process", True), ("process", "thread", False)],
+)
+def test_the_mode_selects_where_the_member_runs(use, mode, variable, has_helper):
+    use({"COORD_MODE": variable})
+    with coord.aio.from_env(data_dir="shared", mode=mode, registry=None).sync as here:
+        assert isinstance(backend_of(here)._host.member, Helper) == has_helper
+
+
+def test_an_async_health_check_runs_on_the_event_loop_of_the_first_use(directory):
+    async def check():
+        loops.put(asyncio.get_running_loop())
+        return True
+
+    async def main():
+        await here.config.get("k", timeout=MAX_WAIT)
+        assert await asyncio.to_thread(loops.get, timeout=MAX_WAIT) is asyncio.get_running_loop()
+        await here.stop()
+
+    loops = queue.SimpleQueue()
+    here = coord.aio.from_env(data_dir=directory, mode="process", healthcheck=check, options=QUICK)
+    with in_memory(here):
+        asyncio.run(main())
+
+
+def test_a_health_check_that_outlasts_its_run_does_not_start_the_next(directory):
+    def check():
+        threads.put(threading.current_thread())
+        return released.wait(MAX_WAIT)
+
+    threads = queue.SimpleQueue()
+    released = threading.Event()
+    here = coord.from_env(data_dir=directory, healthcheck=check, options=QUICK)
+    with in_memory(here), here:
+        thread = threads.get(timeout=MAX_WAIT)
+    with in_memory(here):
+        released.set()
+        thread.join(MAX_WAIT)
+        assert caller_of(here).start_pending
+
+
+DJANGO_HEALTH_CHECK = f"""
+import queue, coord
+from django.conf import settings
+from django.db import connection
+
+def check():
+    connections.put(connection.connection)
+    return connection.cursor().execute("SELECT 1").fetchone()
+
+connections = queue.SimpleQueue()
+options = coord.Options(session_ttl=2, heartbeat=0.05, election_timeout=(0.3, 0.6))
+settings.configure(
+    DATABASES=dict(default=dict(ENGINE="django.db.backends.sqlite3", NAME="db")),
+    COORD=dict(data_dir="shared", mode="thread", healthcheck=check, options=options),
+)
+from coord.contrib.django import here
+with here:
+    assert [connections.get(timeout={MAX_WAIT}) for _ in range(2)] == [None, None]
+"""
+
+
+def test_each_health_check_in_django_gets_a_new_connection(directory):
+    pytest.importorskip("django")
+    command = [sys.executable, "-c", DJANGO_HEALTH_CHECK]
+    subprocess.run(command, env=environment(), cwd=directory, timeout=LONG_WAIT, check=True)
 
 
 def test_a_client_starts_after_a_failed_start(use):

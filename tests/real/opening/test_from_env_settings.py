@@ -224,8 +224,9 @@ def test_the_async_factory_passes_every_argument(monkeypatch):
     assert inspect.signature(coord.aio.from_env).parameters == parameters
     here, calls = coord.Client(MEMBER), []
     monkeypatch.setattr(coord.environment, "from_env", lambda **arguments: calls.append(arguments) or here)
-    assert coord.aio.from_env(**{name: name for name in parameters}).sync is here
-    assert calls == [{name: name for name in parameters}]
+    arguments = {name: name for name in parameters} | {"healthcheck": None}  # a function would be wrapped
+    assert coord.aio.from_env(**arguments).sync is here
+    assert calls == [arguments]
 
 
 def test_each_variable_is_documented_and_each_setting_has_a_flag():
@@ -233,3 +234,16 @@ def test_each_variable_is_documented_and_each_setting_has_a_flag():
     assert sorted(re.findall(r"(?m)^\| `(COORD_\w+)`", page)) == sorted(map(variables.name_of, variables.NAMES))
     for kind in ("TEXTS", "SWITCHES", "COUNTS"):
         assert set(getattr(flags, kind)) == set(getattr(variables, kind))
+
+
+@pytest.mark.parametrize("deployment", [{"data_dir": "d"}, {"ENDPOINTS": MEMBER}, {"ENDPOINTS": ETCD}])
+def test_every_deployment_validates_the_mode_and_the_health_check(from_env, deployment):
+    with pytest.raises(coord.ConfigurationError, match="mode='fork': expected"):
+        from_env(mode="fork", **deployment)
+    with pytest.raises(TypeError, match=r"healthcheck.*(function|callable)"):
+        from_env(healthcheck="app.check", **deployment)
+
+
+def test_an_invalid_mode_variable_causes_a_warning(from_env, caplog):
+    from_env(data_dir="d", mode="thread", MODE="production")
+    assert "COORD_MODE is invalid. The mode remains 'thread'." in caplog.text

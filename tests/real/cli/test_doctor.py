@@ -103,7 +103,7 @@ def test_a_member_with_a_custom_control_address(workdir: Path, start_node: Start
     assert findings["health"]["mark"] == WARNING
     assert "--name a" in findings["health"]["fix"]
     _, findings = run_doctor(*arguments)
-    assert marks(findings, "health", "port") == [PASSED, PASSED]
+    assert marks(findings, "directory", "port") == [PASSED, PASSED]
     assert f"process {node.process.pid}" in findings["port"]["found"]
 
 

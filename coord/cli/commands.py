@@ -14,7 +14,7 @@ from coord.cli.parser import Parser
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
-    "Everyday use": "job worker once lock run-if-leader session get put delete ls watch shards status",
+    "Everyday use": "job worker once lock run-if-leader session get put delete ls watch export import shards status",
     "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
     "schema monitoring demo completion",
     "Advanced": "txn register move",
@@ -86,6 +86,8 @@ def _load(command: str) -> Callable[[Any], None]:
             from coord.cli.member import add_parser
         case "get" | "put" | "delete" | "ls" | "watch":
             from coord.cli.config import add_parser
+        case "export" | "import":
+            from coord.cli.export import add_parser
         case "register":
             from coord.cli.register import add_parser
         case "lock":

@@ -6,13 +6,13 @@ import argparse
 import sys
 from typing import Any
 
-from coord._backends.control.client import LIST_SECONDS
+from coord._backends.control.client import LIST_SECONDS, ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
+from coord._features.settings.json_values import from_json, type_name
 from coord._platform.clock import clock
 from coord._platform.strings import decode
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
-from coord.cli.json_values import from_json
 from coord.cli.output import complain, print_json, print_value, printable, report, show_value
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
@@ -43,6 +43,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.add_argument(
         "--ttl", type=seconds, metavar="DURATION", help="expire the key after at least this time, such as 5m"
     )
+    parser.add_argument("--previous", action="store_true", help="print the old value as JSON, instead of the revision")
     add_timeout(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=put)
@@ -50,6 +51,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser("delete", help="delete a key; exits with 1 if the key does not exist")
     parser.add_argument("key", metavar="KEY")
     parser.add_argument("--if-revision", type=int, metavar="N", help="delete the key only if it is at revision N")
+    parser.add_argument("--previous", action="store_true", help="print the old value as JSON")
     add_timeout(parser)
     add_node_arguments(parser)
     parser.set_defaults(func=delete)
@@ -93,8 +95,57 @@ def print_entry(args: argparse.Namespace, entry: dict[str, Any] | None) -> int:
 def put(args: argparse.Namespace) -> int:
     value = value_of(args)
     with selected(args).connect() as client:
-        revision = client.call("put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl)
-    return report(args, {"key": args.key, "revision": revision}, [str(revision)])
+        if args.previous:
+            old, revision = _replace(args, client, "put", value=value, ttl=args.ttl)
+        else:
+            old = _peek(args, client)
+            revision = client.call(
+                "put", args.timeout, key=args.key, value=value, revision=args.if_revision, ttl=args.ttl
+            )
+    if old is not None:
+        advice = "" if args.json else " To store another type, pass --json and a value such as false or 5."
+        warn_about_type(args.key, old["value"], value, advice)
+    result = {"key": args.key, "revision": revision}
+    return _report_previous(args, result, old) if args.previous else report(args, result, [str(revision)])
+
+
+def warn_about_type(key: str, old: object, new: object, advice: str = "") -> None:
+    """Warn if the types differ. The values may be secrets, and are not printed."""
+    if type(old) is not type(new):
+        complain(f"The type of {key!r} changes from {type_name(old)} to {type_name(new)}.{advice}")
+
+
+def _peek(args: argparse.Namespace, client: ControlClient) -> Any:
+    """Return the key's entry without waiting for a quorum. Return None if the key is absent or the read is refused."""
+    try:
+        return client.call("get", args.timeout, key=args.key, linearizable=False)
+    except CommandError as error:
+        if isinstance(error, Unreachable) or error.code not in (FAILED, USAGE):
+            raise
+        return None  # the write reports its own error
+
+
+def _replace(args: argparse.Namespace, client: ControlClient, operation: str, **arguments: Any) -> tuple[Any, Any]:
+    """Run a write. Return exactly the entry that it replaced, or None, and the write's result."""
+    deadline = clock() + args.timeout
+    while True:
+        old = client.call("get", args.timeout, key=args.key, linearizable=True)
+        revision = args.if_revision
+        if revision is None:
+            revision = 0 if old is None else old["revision"]
+        try:
+            return old, client.call(operation, args.timeout, key=args.key, revision=revision, **arguments)
+        except CommandError as error:
+            # A conflict has no exit code of its own.
+            if args.if_revision is not None or not str(error).startswith("comparison failed") or clock() >= deadline:
+                raise
+
+
+def _report_previous(args: argparse.Namespace, result: dict[str, Any], old: dict[str, Any] | None) -> int:
+    if old is None:
+        return report(args, result, [])
+    print_json({**result, "previous": old["value"]} if args.output == "json" else old["value"])
+    return OK
 
 
 def value_of(args: argparse.Namespace) -> Any:
@@ -114,7 +165,7 @@ def value_of(args: argparse.Namespace) -> Any:
     except UnicodeDecodeError:
         return data
     if _looks_like_json(text):
-        complain(f"{args.key!r} will be set to the string {text!r}. To parse the value as JSON, use --json.")
+        complain(f"{args.key!r} will be set to a string. To parse the value as JSON, use --json.")
     return text
 
 
@@ -134,9 +185,12 @@ def _looks_like_json(text: str) -> bool:
 
 def delete(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
-        existed = client.call("delete", args.timeout, key=args.key, revision=args.if_revision)
-    if args.output == "json":
-        print_json({"key": args.key, "deleted": existed})
+        if args.previous:
+            old, existed = _replace(args, client, "delete")
+        else:
+            old = None
+            existed = client.call("delete", args.timeout, key=args.key, revision=args.if_revision)
+    _report_previous(args, {"key": args.key, "deleted": existed}, old)
     if not existed:
         raise CommandError(f"key {args.key!r} does not exist, so nothing was deleted", FAILED)
     return OK
@@ -151,6 +205,11 @@ def ls(args: argparse.Namespace) -> int:
     return report(args, keys, map(printable, keys))
 
 
+def is_older_member(args: argparse.Namespace, client: ControlClient) -> bool:
+    """Return whether `client` is served by release 0.5.0 or older. With endpoints, this process serves it."""
+    return not selected(args).endpoints and "read_settings" not in client.call("status").get("operations", ())
+
+
 def watch(args: argparse.Namespace) -> int:
     arguments = {"prefix": args.prefix, "from_revision": args.from_revision, "initial": not args.changes_only}
     try:
@@ -159,6 +218,11 @@ def watch(args: argparse.Namespace) -> int:
         arguments["initial"] |= is_new  # all keys of a new group are changes
         timeout = max(0.0, started_at + args.timeout - clock()) if is_new and args.timeout else args.timeout
         with client:
+            if args.from_revision is not None and is_older_member(args, client):
+                complain(
+                    "Changes may be missing. The member runs an older release, which sends only the latest change of "
+                    "each key. Restart it with this release, or connect with --endpoints."
+                )
             for event in client.stream("watch", reply_timeout=timeout, **arguments):
                 if args.exact and event["key"] != args.prefix:
                     continue

@@ -15,10 +15,10 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, TextIO
 
 from coord._backends.control.errors import OK
+from coord._features.settings.json_values import to_json
 from coord._platform.strings import printable as printable
 from coord._platform.strings import printable_lines
 from coord._platform.terminals import DUMB, terminal_type
-from coord.cli.json_values import to_json
 
 if TYPE_CHECKING:
     import argparse  # this module is imported before `main` can handle Ctrl-C
@@ -44,9 +44,13 @@ def complain(text: object) -> None:
 
 
 def print_json(value: object) -> None:
-    """Print one line of JSON; see `coord.cli.json_values`."""
-    # JSON is UTF-8. With any other encoding of stdout, only ASCII is read back correctly.
-    print(to_json(value, ascii_only=codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8"), flush=True)
+    """Print one line of JSON; see `coord._features.settings.json_values`."""
+    print(to_json(value, ascii_only=needs_ascii()), flush=True)
+
+
+def needs_ascii() -> bool:
+    """Return whether JSON on stdout must be ASCII. JSON is UTF-8, so no other encoding is read back correctly."""
+    return codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8"
 
 
 def report(args: argparse.Namespace, result: object, lines: Iterable[str]) -> int:

@@ -18,6 +18,8 @@ from coord._backends.control.lock_listing import list_locks, list_sessions
 from coord._backends.control.protocol import ConnectionClosed
 from coord._backends.control.requests import ControlOperation, ControlRequest
 from coord._backends.control.state_export import report_hashes, snapshot_state
+from coord._backends.control.stored_state import StoredView
+from coord._backends.control.write_limits import write_limits
 from coord._client.remote.engine import Remote
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
@@ -33,6 +35,7 @@ from coord._features.jobs.invocation import count
 from coord._features.jobs.rules import Period, Put, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.problems.find import status_fields
+from coord._features.settings.store import Setting, read_settings, write_settings
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
 from coord._member.group_facts import GroupFacts
 from coord._member.replica import Replica
@@ -252,9 +255,33 @@ def _send_entries(request: ControlRequest, entries: Iterable[Entry]) -> None:
         request.send((entry.key, entry.value, entry.revision, entry.created, entry.version, entry.session))
 
 
+@_operation("read_settings")
+def _read_settings(request: ControlRequest, prefix: str, timeout: float) -> None:
+    is_running = not isinstance(request.caller.view, StoredView)
+    for setting in read_settings(request.caller.config_as_of(is_running, timeout), prefix):
+        request.send(setting)
+
+
+@_operation("write_settings")
+def _write_settings(request: ControlRequest, changes: list[Any], timeout: float) -> str | None:
+    """Apply each `Setting` in `changes` in a single transaction. Returns the key that conflicts, or None."""
+    try:
+        write_settings(request.caller, [Setting(*change) for change in changes], timeout)
+    except Conflict as conflict:
+        return conflict.key or ""
+    return None
+
+
+@_operation("write_limits")
+def _write_limits(request: ControlRequest, timeout: float) -> dict[str, float]:
+    return write_limits(request.caller)
+
+
 @_operation("watch")
 def _watch(request: ControlRequest, prefix: str, from_revision: int | None, initial: bool) -> None:
-    watch = request.node.config.watch(prefix, from_revision=from_revision, initial=initial, timeout=_POLL_SECONDS)
+    watch = request.node.config.watch(
+        prefix, from_revision=from_revision, initial=initial, conflate=from_revision is None, timeout=_POLL_SECONDS
+    )
     with watch:
         # The command sends no more data, so a readable socket means that the command or the server is closing it.
         while not wait_readable([request.connection.fileno()], 0.0):

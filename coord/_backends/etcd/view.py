@@ -306,6 +306,13 @@ class EtcdReader:
         revision, pairs = self._scan(prefix, keys_only=False)
         return revision, [(self._layout.name(pair.key), record_of(pair)) for pair in pairs]
 
+    def range_with_leases(self, prefix: str) -> list[tuple[str, KeyRecord]]:
+        """Return the records of `range`, with `expires_at` set to 1 if the key has a lease. Needs no extra request."""
+        return [
+            (self._layout.name(pair.key), record_of(pair)._replace(expires_at=int(pair.lease != 0)))
+            for pair in self._scan(prefix, keys_only=False)[1]
+        ]
+
     def keys(self, prefix: str = "") -> list[str]:
         return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
 

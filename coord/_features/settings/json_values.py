@@ -15,12 +15,12 @@ _BYTES = "$bytes"
 _MARKER = re.compile(r"\$+bytes")
 
 
-def to_json(value: object, *, ascii_only: bool = False) -> str:
-    """Return `value` as one line of JSON. Characters that are not printable are written as JSON escapes."""
-    text = json.dumps(_mark(value), ensure_ascii=ascii_only)
-    if text.isprintable():
+def to_json(value: object, *, ascii_only: bool = False, indent: int | None = None) -> str:
+    """Return `value` as JSON, on one line unless `indent` is set. Characters that are not printable are escaped."""
+    text = json.dumps(_mark(value), ensure_ascii=ascii_only, indent=indent)
+    if text.replace("\n", "").isprintable():
         return text
-    return "".join(letter if letter.isprintable() else json.dumps(letter)[1:-1] for letter in text)
+    return "".join(letter if letter.isprintable() or letter == "\n" else json.dumps(letter)[1:-1] for letter in text)
 
 
 def from_json(text: str) -> Any:
@@ -29,6 +29,27 @@ def from_json(text: str) -> Any:
         return json.loads(text, object_hook=_unmark)
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
+
+
+def read_value(text: str, start: int) -> tuple[Any, int]:
+    """Return the value at `start`, and the position after it. Like `from_json`, but also reject duplicate keys."""
+    try:
+        return json.JSONDecoder(object_pairs_hook=_unmark_unique).raw_decode(text, start)
+    except RecursionError:
+        raise ValueError("the value is nested too deeply") from None
+
+
+def type_name(value: object) -> str:
+    return "None" if value is None else type(value).__name__
+
+
+def _unmark_unique(pairs: list[tuple[str, Any]]) -> object:
+    value = {}
+    for key, item in pairs:
+        if key in value:
+            raise ValueError(f"the dict key {key!r:.200} appears twice")
+        value[key] = item
+    return _unmark(value)
 
 
 def _mark(value: object) -> object:

@@ -1,0 +1,1 @@
+"""The config keys that operators export, import and edit, and their JSON form."""

@@ -67,6 +67,8 @@ function update(node, model) {
     if (node.nodeName === "DETAILS") model.open = node.open;
     for (const name of node.getAttributeNames()) if (!model.hasAttribute(name)) node.removeAttribute(name);
     for (const {name, value} of model.attributes) if (node.getAttribute(name) !== value) setAttribute(node, name, value);
+    // After the first keystroke, a <textarea> no longer follows its content.
+    if (node.nodeName === "TEXTAREA" && node.value !== model.value) node.value = model.value;
     patch(node, [...model.childNodes]);
   }
   return node;
@@ -112,7 +114,7 @@ const ahead = time => toned(null, time > now() ? `in ${duration(Math.ceil(time -
 
 // ---- Parts that all sections share.
 
-const ROWS = {problems: 6, jobs: 50, keys: 5}, TABLE_ROWS = 10, MORE_ROWS = 100;
+const ROWS = {problems: 6, jobs: 50, settings: 50, keys: 5}, TABLE_ROWS = 10, MORE_ROWS = 100;
 const limit = id => view.limits.get(id) ?? ROWS[id] ?? TABLE_ROWS;
 const matches = texts => texts.some(text => text?.toLowerCase().includes(view.search));
 const link = (id, name) => name === undefined ? `#${id}` : `#${id}/${encodeURIComponent(name.toWellFormed?.() ?? name)}`;
@@ -539,11 +541,11 @@ function render() {
   if (!report) return setText(at("seen"), view.stale ? "No data" : "Loading…");
   document.title = `${view.stale ? "(stale) " : report.problem_count ? `(${report.problem_count}) ` : ""}${report.group} – coord`;
   setText(at("title"), report.group);
-  setText(at("seen"), ["coord", report.node && `as seen by ${report.node}`, BACKENDS[report.backend], session && !session.actions && "read-only"]
+  setText(at("seen"), ["coord", report.node && `as seen by ${report.node}`, BACKENDS[report.backend], session && !session.actions && !session.settings && "read-only"]
     .filter(Boolean).join(" · "));
   const tables = (...ids) => ids.map(id => tableSection(id, report));
   const sections = [
-    problemsSection(report), noticeSection(report), jobs?.jobs.length && jobsSection(jobs),
+    problemsSection(report), noticeSection(report), jobs?.jobs.length && jobsSection(jobs), settingsSection(),
     ...tables("locks", "elections", "shards"), failuresSection(report), ...tables("sessions", "transactions", "keys", "registers"),
     ...raftSections(report),
   ].filter(Boolean);
@@ -623,6 +625,7 @@ async function load() {
     view.stale = error.message + dataAge();
   }
   render();
+  if (data.session?.settings) await loadSettings().then(render);
   // The first responses may not have the row that the page's URL names.
   if (!isLinkFollowed && data.jobs) follow(location.hash);
 }

@@ -16,10 +16,11 @@ import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.dashboard.actions import UnknownJob, parse_action, perform
+from coord._features.dashboard.editor import apply_edit, check_editor_prefix, list_settings, parse_edit
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import shortened
 from coord.contrib._plugin import Handle
-from coord.errors import ClosedError, ConfigurationError, CoordError, OutcomeUnknown, Unavailable
+from coord.errors import ClosedError, ConfigurationError, Conflict, CoordError, OutcomeUnknown, Unavailable
 from coord.health import Health
 from coord.metrics.pages import Response, answer_page, json_response, message
 
@@ -27,9 +28,11 @@ from coord.metrics.pages import Response, answer_page, json_response, message
 _log = blocking_logger("coord.dashboard")
 
 #: The paths below the mount point.
-PAGES = "action", "report.json", "jobs.json", "job.json", "session.json"
-BODY_BYTES_MAX = 8192
+PAGES = "action", "report.json", "jobs.json", "job.json", "session.json", "settings.json", "setting"
+#: The paths that accept POST, each with the largest size of its body.
+BODY_BYTES_MAX = {"/action": 8192, "/setting": 1 << 20}
 REFUSED = message(403, "You are not allowed to use this dashboard. Log in, or ask for the permission.")
+_NOT_FOUND = message(404, "There is no such page.")
 _COOKIE = "coord_token"
 _TOKEN_IN_COOKIES = re.compile(rf"(?:^|[;,])\s*{_COOKIE}=([0-9a-f]{{32}})\s*(?:[;,]|$)")
 #: How long a request waits for a lazy coordinator to start, in seconds.
@@ -73,35 +76,55 @@ def routed(environ: Mapping[str, Any], path: str, page: str) -> dict[str, Any]:
 
 
 class Mount:
-    def __init__(self, here: Handle) -> None:
-        """Raise TypeError if `here` is not a coordinator. Starts nothing."""
+    def __init__(self, here: Handle, settings: str | None = None) -> None:
+        """Raise TypeError or ValueError for an invalid argument. Starts nothing."""
+        check_editor_prefix(settings)
+        self._settings = settings
         self._here = here.sync if isinstance(here, coord.aio.Coordinator) else here
         if not isinstance(self._here, Coordinator):
             raise TypeError(f"The dashboard cannot use {here!r}. Pass a coordinator, such as coord.from_env().")
         self._health: tuple[object, Health] | None = None
 
     def respond(
-        self, environ: Mapping[str, Any], read: Callable[[int], bytes], user: str, *, may_operate: bool = True
+        self,
+        environ: Mapping[str, Any],
+        read: Callable[[int], bytes],
+        user: str,
+        *,
+        may_operate: bool = True,
+        may_edit: bool = True,
     ) -> Response:
         """Return the response to the request of a user who may view the dashboard. Blocks for a few seconds at most.
 
         `read` returns up to the given number of bytes of the request's body.
         """
         path, method = environ.get("PATH_INFO", ""), environ["REQUEST_METHOD"]
-        allowed = ("POST",) if path == "/action" else ("GET", "HEAD")
+        allowed = ("POST",) if path in BODY_BYTES_MAX else ("GET", "HEAD")
         if method not in allowed:
             return message(405, f"Use {allowed[0]} for this path.", ("Allow", ", ".join(allowed)))
-        if path == "/action":
-            if reason := _why_forged(environ) if may_operate else "You may view jobs, but not operate them.":
+        prefix = self._settings if may_edit and self._settings else ""
+        if path in ("/settings.json", "/setting") and not prefix:
+            return message(403, "You may not view or edit settings.") if self._settings else _NOT_FOUND
+        if method == "POST":
+            is_allowed = may_operate or path == "/setting"
+            if reason := _why_forged(environ) if is_allowed else "You may view jobs, but not operate them.":
                 _log.warning("A dashboard action of %r was refused. %s", user, reason)
                 return message(403, reason)
-            return self._act(environ, read, user)
+            if refusal := _check_length(environ, BODY_BYTES_MAX[path]):
+                return refusal
+            body = read(int(environ["CONTENT_LENGTH"]))
+            return self._act(body, user) if path == "/action" else self._edit(body, user, prefix)
+        if path == "/settings.json":
+            try:
+                return json_response(200, json.dumps(list_settings(caller_of(self._here), prefix)))
+            except CoordError as error:
+                return message(503, str(error))
         if path == "/session.json":
-            return _session(environ, may_operate)
+            return _session(environ, may_operate, bool(prefix))
         if path.endswith(".json"):
             with suppress(CoordError):  # the response has the reason
                 caller_of(self._here).await_start(_START_SECONDS)
-        return answer_page(self._current_health(), environ, tracebacks=True) or message(404, "There is no such page.")
+        return answer_page(self._current_health(), environ, tracebacks=True) or _NOT_FOUND
 
     def _current_health(self) -> Health:
         # The object caches the report. `coord.testing.in_memory` replaces the backend.
@@ -110,14 +133,9 @@ class Mount:
             known = self._health = backend, backend.health()
         return known[1]
 
-    def _act(self, environ: Mapping[str, Any], read: Callable[[int], bytes], user: str) -> Response:
-        length = str(environ.get("CONTENT_LENGTH") or "")
-        if not re.fullmatch("[0-9]{1,18}", length):
-            return message(411, "The request has no valid Content-Length.")
-        if int(length) > BODY_BYTES_MAX:
-            return message(413, f"The body is larger than {BODY_BYTES_MAX} bytes.")
+    def _act(self, body: bytes, user: str) -> Response:
         try:
-            action = parse_action(read(int(length)))
+            action = parse_action(body)
         except (ValueError, TypeError, ConfigurationError) as error:
             return message(400, str(error))
         try:
@@ -129,13 +147,45 @@ class Mount:
         _log.warning("Dashboard user %r asked to %s job %r: %r", user, action.action, action.name, reply["message"])
         return json_response(status, json.dumps(reply))
 
+    def _edit(self, body: bytes, user: str, prefix: str) -> Response:
+        try:
+            edit = parse_edit(body, prefix)
+        except ValueError as error:
+            return message(400, str(error))
+        outcome = "saved"
+        try:
+            apply_edit(caller_of(self._here), edit)
+            response = message(200, "Saved.")
+        except (ValueError, CoordError) as error:
+            outcome = type(error).__name__  # the error's text may quote a part of the value
+            response = _edit_failure(error)
+        _log.warning("Dashboard user %r asked to change setting %r: %s", user, edit.key, outcome)
+        return response
 
-def _session(environ: Mapping[str, Any], may_operate: bool) -> Response:
+
+def _edit_failure(error: Exception) -> Response:
+    if isinstance(error, Conflict):
+        return message(
+            409, "Another client has changed or deleted this key. Your edit was not saved. Review the value."
+        )
+    return message(503 if isinstance(error, Unavailable | OutcomeUnknown | ClosedError) else 400, str(error))
+
+
+def _check_length(environ: Mapping[str, Any], limit: int) -> Response | None:
+    """Return a refusal unless the request declares a body of up to `limit` bytes."""
+    length = str(environ.get("CONTENT_LENGTH") or "")
+    if not re.fullmatch("[0-9]{1,18}", length):
+        return message(411, "The request has no valid Content-Length.")
+    return message(413, f"The body is larger than {limit} bytes.") if int(length) > limit else None
+
+
+def _session(environ: Mapping[str, Any], may_operate: bool, may_edit: bool) -> Response:
     """Return the CSRF token, and store it in a cookie. Workers then need no shared secret to check it."""
     token = next(iter(_cookie_tokens(environ)), None) or secrets.token_hex(16)
     # The default path is the mount point as the browser sees it, even behind a proxy that adds a prefix.
     cookie = f"{_COOKIE}={token}; HttpOnly; SameSite=Strict"
-    return json_response(200, json.dumps({"actions": may_operate, "token": token}), ("Set-Cookie", cookie))
+    session = {"actions": may_operate, "settings": may_edit, "token": token}
+    return json_response(200, json.dumps(session), ("Set-Cookie", cookie))
 
 
 def _cookie_tokens(environ: Mapping[str, Any]) -> list[str]:

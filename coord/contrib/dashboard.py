@@ -19,17 +19,19 @@ from coord.metrics.pages import AsgiApp, WsgiApp, environment_of, send_asgi, sen
 __all__ = ["asgi", "wsgi"]
 
 
-def wsgi(here: Handle, *, authorize: Callable[[Any], str | bool | None]) -> WsgiApp:
+def wsgi(here: Handle, *, authorize: Callable[[Any], str | bool | None], settings: str | None = None) -> WsgiApp:
     """Return the dashboard as a WSGI application. Starts nothing. A request blocks for a few seconds at most.
 
     authorize: called with the WSGI environment of each request. It returns None or False to refuse the request with
         403. Otherwise it returns the user's name, which is recorded with each action, or True. Any other result raises
         TypeError, and the function's exceptions propagate to the server.
+    settings: a key prefix, such as "flags/". Every authorized user can then read and edit the settings under it. An
+        empty prefix, or one under "coord/", raises ValueError.
 
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a regular function.
     """
     check_authorize(authorize)
-    mount = Mount(here)
+    mount = Mount(here, settings)
 
     def app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         user = user_in(authorize(environ))
@@ -39,16 +41,22 @@ def wsgi(here: Handle, *, authorize: Callable[[Any], str | bool | None]) -> Wsgi
     return app
 
 
-def asgi(here: Handle, *, authorize: Callable[[Any], str | bool | Awaitable[str | bool | None] | None]) -> AsgiApp:
+def asgi(
+    here: Handle,
+    *,
+    authorize: Callable[[Any], str | bool | Awaitable[str | bool | None] | None],
+    settings: str | None = None,
+) -> AsgiApp:
     """Return the dashboard as an ASGI application: `app.mount("/coord", asgi(here, authorize=...))`.
 
     authorize: as for `wsgi`, but it is called with the ASGI scope and may be async. A regular function runs in the
         event loop's executor, like the requests themselves.
+    settings: as for `wsgi`.
 
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a function.
     """
     check_authorize(authorize, may_be_async=True)
-    mount = Mount(here)
+    mount = Mount(here, settings)
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "websocket":
@@ -58,7 +66,8 @@ def asgi(here: Handle, *, authorize: Callable[[Any], str | bool | Awaitable[str 
         result = await asyncio.to_thread(authorize, scope)
         response = REFUSED
         if user := user_in(await result if inspect.isawaitable(result) else result):
-            body = await _body(receive) if scope["method"] == "POST" else b""
+            limit = BODY_BYTES_MAX.get(environ["PATH_INFO"], 0)
+            body = await _body(receive, limit) if scope["method"] == "POST" else b""
             environ["CONTENT_LENGTH"] = str(len(body))
             response = await asyncio.to_thread(mount.respond, environ, BytesIO(body).read, user)
         await send_asgi(response, scope, send)
@@ -66,10 +75,10 @@ def asgi(here: Handle, *, authorize: Callable[[Any], str | bool | Awaitable[str 
     return app
 
 
-async def _body(receive: Any) -> bytes:
+async def _body(receive: Any, limit: int) -> bytes:
     """Return the request's body. Stop reading when it has exceeded the limit."""
     body, has_more = b"", True
-    while has_more and len(body) <= BODY_BYTES_MAX:
+    while has_more and len(body) <= limit:
         event = await receive()
         body, has_more = body + event.get("body", b""), event.get("more_body", False)
     return body

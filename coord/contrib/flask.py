@@ -75,16 +75,18 @@ class Coord:
         on_request(self._caller, request.environ)
 
 
-def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None]) -> Blueprint:
+def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None], settings: str | None = None) -> Blueprint:
     """Return the dashboard: `app.register_blueprint(dashboard(here, authorize=...), url_prefix="/coord")`.
 
     authorize: as for `coord.contrib.dashboard.wsgi`, but it is called with Flask's request, in the request context. It
         can use the current user of Flask-Login, and abort the request.
+    settings: as for `coord.contrib.dashboard.wsgi`.
 
     Raises TypeError if `here` is not a coordinator, or if `authorize` is not a regular function.
     """
     check_authorize(authorize)
-    mount, blueprint = Mount(here), Blueprint("coord", __name__)
+    mount = Mount(here, settings)
+    blueprint = Blueprint("coord", __name__)
 
     def view(page: str = "") -> Any:
         response = REFUSED

@@ -28,4 +28,5 @@ class Dashboard(models.Model):  # type: ignore[misc]
         permissions = (
             ("view_dashboard", "Can view the dashboard, including tracebacks"),
             ("operate_jobs", "Can pause, resume, run and cancel jobs"),
+            ("edit_settings", "Can view and edit settings"),
         )

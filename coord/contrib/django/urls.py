@@ -1,6 +1,7 @@
 """The dashboard for Django: `path("coord", include("coord.contrib.django.urls"))`.
 
 Viewing needs the permission "coord_contrib.view_dashboard". "coord_contrib.operate_jobs" also allows the actions.
+With `{"settings": PREFIX}` as the third argument of `path`, "coord_contrib.edit_settings" allows editing those keys.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ _REFUSED_PAGE = text_response(
 
 
 @cache
-def _mount() -> Mount:
-    return Mount(coord.contrib.django.here)
+def _mount(prefix: str | None) -> Mount:
+    return Mount(coord.contrib.django.here, prefix)
 
 
-def _dashboard(request: Any, page: str = "") -> Any:
+def _dashboard(request: Any, page: str = "", settings: str | None = None) -> Any:
     if not hasattr(request, "user"):
         raise ConfigurationError(
             "The dashboard cannot identify the user. Install django.contrib.auth and its AuthenticationMiddleware."
@@ -43,10 +44,11 @@ def _dashboard(request: Any, page: str = "") -> Any:
 
         return redirect_to_login(request.get_full_path(), _login_url())
     may_operate = user.is_authenticated and user.has_perm("coord_contrib.operate_jobs")
-    if may_operate or (user.is_authenticated and user.has_perm("coord_contrib.view_dashboard")):
+    may_edit = user.is_authenticated and user.has_perm("coord_contrib.edit_settings")
+    if may_operate or may_edit or (user.is_authenticated and user.has_perm("coord_contrib.view_dashboard")):
         environ = routed(request.META, request.path, page)
         name = user_in(str(user.get_username()) or True)
-        response = _mount().respond(environ, request.read, name, may_operate=may_operate)
+        response = _mount(settings).respond(environ, request.read, name, may_operate=may_operate, may_edit=may_edit)
     return HttpResponse(response.body, status=response.status, headers=dict(response.headers))
 
 

@@ -55,7 +55,10 @@ def test_fastapi(here, is_async, root_path):
 
     async def main():
         app, handle = FastAPI(), coord.aio.Coordinator(here)
-        app.mount("/ops/coord", dashboard.asgi(handle, authorize=authorize_async if is_async else authorize))
+        app.mount(
+            "/ops/coord",
+            dashboard.asgi(handle, authorize=authorize_async if is_async else authorize, settings="flags/"),
+        )
         transport = httpx.ASGITransport(app, root_path=root_path)
         async with httpx.AsyncClient(transport=transport, base_url="http://a.test/ops/coord") as client:
             assert (await client.get("jobs.json")).status_code == 403
@@ -64,6 +67,9 @@ def test_fastapi(here, is_async, root_path):
             client.headers["X-Coord-Token"] = (await client.get("session.json")).json()["token"]
             assert (await client.post("action", json=PAUSE)).json() == {"message": "job is paused."}
             assert (await client.post("action", content=endless())).status_code == 413
+            assert (await client.post("setting", content=endless())).status_code == 413
+            edit = {"key": "flags/a", "revision": str(await handle.config.put("flags/a", "")), "text": "x" * 20_000}
+            assert (await client.post("setting", json=edit)).status_code == 200
 
     asyncio.run(main())
     assert (threading.current_thread() in threads) == is_async, "a regular callback must not block the event loop"
@@ -97,13 +103,17 @@ def test_dispatcher_middleware(here):
 def test_flask(here):
     app, users = Flask("shop"), ["ada"]
     app.before_request(lambda: setattr(g, "user", users[-1]))
-    blueprint = coord.contrib.flask.dashboard(here, authorize=lambda request: abort(401) if g.user == "?" else g.user)
+    blueprint = coord.contrib.flask.dashboard(
+        here, authorize=lambda request: abort(401) if g.user == "?" else g.user, settings="flags/"
+    )
     app.register_blueprint(blueprint, url_prefix="/coord")
     viewer = Viewer(client_of(app), "/coord")
     assert viewer.client.get("/coord").headers["Location"] == "./coord/", "it is valid behind a proxy"
     assert "<title>" in viewer.client.get("/coord", follow_redirects=True).text
     assert viewer.post(json=PAUSE).status_code == 200
     assert viewer.await_state("job", "paused")["pause"]["by"] == "ada"
+    assert viewer.edit("flags/on", "false", here.config.put("flags/on", True)).status_code == 200
+    assert viewer.get("settings.json")["rows"][0]["text"] == "false"
     for user, status in (None, 403), ("?", 401):
         users.append(user)
         assert viewer.client.get("/coord/jobs.json").status_code == status
@@ -122,9 +132,12 @@ call_command("migrate")
 call_command("check", fail_level="WARNING")
 call_command("makemigrations", check=True)
 call_command("dumpdata", all=True)
-for name, codes in {"nobody": [], "viewer": ["view_dashboard"], "operator": ["operate_jobs"]}.items():
+users = {"nobody": [], "viewer": ["view_dashboard"], "operator": ["operate_jobs"], "editor": ["edit_settings"]}
+for name, codes in users.items():
     user = User.objects.create_user(name, password="pw", is_staff=True)
     user.user_permissions.set([Permission.objects.get(codename=code) for code in codes])
+from coord.contrib.django import here
+here.config["flags/on"] = True
 """
 ASGI = """
 import os
@@ -143,6 +156,8 @@ def test_the_django_example(directory, interface):  # noqa: F811
     ignored = shutil.ignore_patterns("*data", "db.sqlite3")
     shutil.copytree(ROOT / "examples/django_app", directory, dirs_exist_ok=True, ignore=ignored)
     (directory / "asgi.py").write_text(ASGI)
+    urls = directory / "urls.py"
+    urls.write_text(urls.read_text().replace('django.urls")', 'django.urls"), {"settings": "flags/"}'))
     with (directory / "settings.py").open("a") as settings:
         settings.write('PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]\n')
         if django.VERSION >= (6,):
@@ -150,7 +165,6 @@ def test_the_django_example(directory, interface):  # noqa: F811
         if interface == "wsgi":
             settings.write("APPEND_SLASH = False\n")
         else:  # the prefix that earlier releases documented
-            urls = directory / "urls.py"
             urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
     run("manage.py", "shell", "-c", USERS, directory=directory)
     variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory))
@@ -184,6 +198,14 @@ def test_the_django_example(directory, interface):  # noqa: F811
             assert client.post("/coord/action", json={"action": "pause", "name": name}).status_code == 403
             until(lambda: viewer.act("pause", name).is_success, "the pause")
             assert viewer.await_state(name, "paused")["pause"]["by"] == "operator"
+            assert not viewer.get("session.json")["settings"]
+            assert client.get("/coord/settings.json").status_code == 403
+            assert viewer.edit("flags/on", "false", 1).status_code == 403
+            assert log_in("editor") == 200
+            assert viewer.act("resume", name).status_code == 403
+            rows = until(lambda: client.get("/coord/settings.json").json().get("rows"), "the settings")
+            until(lambda: viewer.edit("flags/on", "false", rows[0]["revision"]).status_code != 503, "the edit")
+            assert until(lambda: client.get("/coord/settings.json").json().get("rows"))[0]["text"] == "false"
         server.stop()
     assert "'operator' asked to pause job 'sessions/clear'" in server.log()
     assert "Traceback" not in server.log()

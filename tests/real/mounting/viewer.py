@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from coord._features import work_failures
-from coord._features.dashboard import actions
+from coord._features.dashboard import actions, editor
 from coord.contrib import dashboard
 from support.waiting import MAX_WAIT, until
 
@@ -17,6 +17,7 @@ YEARLY = "0 0 1 1 *"
 def patient_actions(monkeypatch):
     """Keep actions from timing out on a busy machine. A module that imports this fixture uses it in every test."""
     monkeypatch.setattr(actions, "_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(editor, "_SECONDS", MAX_WAIT)
     monkeypatch.setattr(work_failures, "_WRITE_SECONDS", MAX_WAIT)
 
 
@@ -25,8 +26,8 @@ class Viewer:
         self.client, self.prefix = client, prefix
 
     @classmethod
-    def of(cls, here, authorize=lambda environ: "ada") -> Viewer:
-        transport = httpx.WSGITransport(dashboard.wsgi(here, authorize=authorize))
+    def of(cls, here, authorize=lambda environ: "ada", settings=None) -> Viewer:
+        transport = httpx.WSGITransport(dashboard.wsgi(here, authorize=authorize, settings=settings))
         return cls(httpx.Client(transport=transport, base_url="http://shop.test"))
 
     def get(self, path, **parameters):
@@ -34,12 +35,15 @@ class Viewer:
         assert response.status_code == 200, response.text
         return response.json()
 
-    def post(self, headers=None, **arguments) -> httpx.Response:
+    def post(self, headers=None, path="action", **arguments) -> httpx.Response:
         headers = {"X-Coord-Token": self.get("session.json")["token"], **(headers or {})}
-        return self.client.post(f"{self.prefix}/action", headers=headers, **arguments)
+        return self.client.post(f"{self.prefix}/{path}", headers=headers, **arguments)
 
     def act(self, action, name, **fields) -> httpx.Response:
         return self.post(json={"action": action, "name": name, **fields})
+
+    def edit(self, key, text, revision, headers=None) -> httpx.Response:
+        return self.post(headers, "setting", json={"key": key, "text": text, "revision": str(revision)})
 
     def run(self, name, **fields):
         """Run a job. On a busy machine, the request may be withdrawn before a worker has started the run."""

@@ -1,0 +1,110 @@
+"use strict";
+
+// The settings table of a mounted dashboard. status.js calls it, and provides its helpers. Values are never parsed here.
+
+const editor = {
+  /** The latest response of settings.json, and why a later request failed. */
+  listing: null,
+  failure: "",
+  /** For each key, the unsaved `text` and the `row` on which it is based. Polling changes neither. */
+  drafts: new Map(),
+  /** The result of the latest save, for each key. */
+  results: new Map(),
+};
+
+async function loadSettings() {
+  try {
+    editor.listing = await request("settings.json");
+    editor.failure = "";
+  } catch (error) {
+    editor.failure = `Cannot load the settings. ${error.message}`;
+  }
+}
+
+const storedSetting = key => editor.listing.rows.find(row => row.key === key);
+
+function settingField({key, type, text}, draft, isPending) {
+  if (text === null) return toned("dim", "Too large to edit here.");
+  if (type === "None") return toned("dim", text);
+  if (type === "bool") return h("button", {type: "button", role: "switch", value: "toggle", "aria-label": key, "aria-checked": text}, text);
+  const shown = draft?.text ?? text;
+  const rows = Math.min(shown.split("\n").length, 10);
+  return h("textarea", {"aria-label": key, rows, spellcheck: "false", autocomplete: "off", readonly: isPending && ""}, shown);
+}
+
+function settingRow(stored) {
+  const draft = editor.drafts.get(stored.key);
+  const result = editor.results.get(stored.key);
+  const row = draft?.row ?? stored;
+  const isOutdated = row.revision !== stored.revision && !result?.isPending;
+  const button = (value, label) => h("button", {type: "button", value, "data-key": value}, label);
+  return h("tr", {"data-key": row.key, tabindex: -1},
+    h("td", {}, row.key),
+    h("td", {"data-label": "Type", class: "dim"}, row.type),
+    h("td", {"data-label": "Value"}, h("div", {},
+      settingField(row, draft, result?.isPending),
+      isOutdated && h("div", {class: "warn"}, "Another client has changed the value to:", h("pre", {}, stored.text ?? "(too large to show)")),
+      draft && h("p", {class: "actions", "data-key": "actions"}, button("save", "Save"), button("discard", "Discard"),
+        isOutdated && row.type === stored.type && button("overwrite", "Overwrite")),
+      h("p", {class: `result ${result?.tone ?? ""}`, role: "status"}, withCode(result?.text ?? "")))));
+}
+
+function settingsSection() {
+  if (!data.session?.settings || !(editor.listing || editor.failure)) return null;
+  const {prefix, count, rows = []} = editor.listing ?? {};
+  const deleted = [...editor.drafts.values()].map(draft => draft.row).filter(row => !storedSetting(row.key));
+  const found = [...deleted, ...rows].filter(row => matches([row.key]));
+  const shown = found.filter((row, place) => place < limit("settings") || editor.drafts.has(row.key));
+  return section("settings", {"data-title": "Settings"},
+    heading("settings", "Settings", prefix),
+    editor.failure && h("p", {class: "heading bad", role: "alert"}, editor.failure),
+    shown.length > 0 && h("table", {},
+      h("thead", {}, h("tr", {}, ["Key", "Type", "Value"].map(name => h("th", {scope: "col"}, name)))),
+      h("tbody", {}, shown.map(settingRow))),
+    showMore("settings", shown.length, found.length),
+    count === 0 && note(withCode("There are no settings under this prefix. Add them with `coord put` or `coord import`.")),
+    count > 0 && !found.length && note("No setting matches the search."),
+    count > rows.length && note(withCode(`${number(count - rows.length)} more are not listed. Use \`coord export\`.`)));
+}
+
+async function saveSetting({key, revision}, text) {
+  editor.results.set(key, {text: "Saving…", tone: "dim", isPending: true});
+  render();
+  let result;
+  try {
+    const headers = {"Content-Type": "application/json", "X-Coord-Token": (await request("session.json")).token};
+    const reply = await request("setting", {method: "POST", headers, body: JSON.stringify({key, revision, text})}, 60);
+    result = {text: reply.message, tone: "good"};
+  } catch (error) {
+    result = {text: error.message + (error.isUnanswered ? " Check whether the value was saved." : ""), tone: "bad"};
+  }
+  await loading;  // this load may have started before the write
+  await refresh();
+  if (result.tone === "good") editor.drafts.delete(key);
+  editor.results.set(key, result);
+  render();
+}
+
+document.addEventListener("input", ({target}) => {
+  if (!target.matches("#settings textarea")) return;
+  const {key} = target.closest("tr").dataset;
+  const row = editor.drafts.get(key)?.row ?? storedSetting(key);
+  editor.drafts.set(key, {row, text: target.value});
+  editor.results.delete(key);
+  render();
+});
+
+document.addEventListener("click", ({target}) => {
+  if (!target.matches("#settings td button")) return;
+  const {key} = target.closest("tr").dataset;
+  const stored = storedSetting(key);
+  const draft = editor.drafts.get(key);
+  if (editor.results.get(key)?.isPending) return;
+  target.closest("td").querySelector("textarea")?.focus();  // the button may disappear
+  if (target.value === "toggle") return saveSetting(stored, String(stored.text !== "true"));
+  if (target.value === "save") return saveSetting(draft.row, draft.text);
+  if (target.value === "overwrite") return saveSetting(stored, draft.text);
+  editor.drafts.delete(key);
+  editor.results.delete(key);
+  render();
+});

@@ -11,8 +11,11 @@ from coord._consensus.machine.values import encode_value
 from coord._features.settings.json_values import read_value, to_json
 from coord._features.settings.store import OWN_PREFIX, is_setting
 from coord._platform.strings import decode
+from coord.errors import CoordError
+from coord.options import VALUE_BYTES_MAX
 
 FILE_BYTES_MAX = 64 << 20
+_KEYS_MAX = 100_000
 _SPACE = re.compile(r"[ \t\r\n]*")
 
 
@@ -66,13 +69,18 @@ class _Parser:
             check_key(key)
             if key in self._values:
                 raise ValueError("the key appears twice")
+            if len(self._values) == _KEYS_MAX:
+                raise ValueError(f"the file has more than {_KEYS_MAX} keys, and must be split by prefix")
             if not is_setting(key):
                 raise ValueError(f"keys under {OWN_PREFIX!r} belong to coord")
             value, self._position = read_value(self._text, self._position)
+            # Each comma stands for at least one encoded byte, and counting is much faster than encoding.
+            if self._text.count(",", start, self._position) > VALUE_BYTES_MAX:
+                raise ValueError("the value exceeds max_value_bytes")
             self._values[key] = encode_value(value)
         except JSONDecodeError:
             raise
-        except ValueError as error:
+        except (ValueError, CoordError) as error:
             raise JSONDecodeError(f"{key!r:.200}: {error}", self._text, start) from None
 
     def _peek(self) -> str:

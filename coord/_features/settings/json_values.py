@@ -34,7 +34,7 @@ def from_json(text: str) -> Any:
 def read_value(text: str, start: int) -> tuple[Any, int]:
     """Return the value at `start`, and the position after it. Like `from_json`, but also reject duplicate keys."""
     try:
-        return json.JSONDecoder(object_pairs_hook=_unmark_unique).raw_decode(text, start)
+        return _STRICT.raw_decode(text, start)
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
 
@@ -50,6 +50,9 @@ def _unmark_unique(pairs: list[tuple[str, Any]]) -> object:
             raise ValueError(f"the dict key {key!r:.200} appears twice")
         value[key] = item
     return _unmark(value)
+
+
+_STRICT = json.JSONDecoder(object_pairs_hook=_unmark_unique)
 
 
 def _mark(value: object) -> object:

@@ -16,6 +16,12 @@ def test_round_trip(values, encoding):
     assert parse_file(text.encode(encoding)) == {key: encode_value(value) for key, value in values.items()}
 
 
+def test_too_many_keys(monkeypatch):
+    monkeypatch.setattr(export_file, "_KEYS_MAX", 1)
+    with pytest.raises(ValueError, match="'b': the file has more than"):
+        parse_file(b'{"a": 1, "b": 1}')
+
+
 def test_layout():
     text = format_file({"b": {"z": 1, "a": 1.0}, "a": "é"}, ascii_only=False)
     assert text == '{\n  "a": "é",\n  "b": {\n    "z": 1,\n    "a": 1.0\n  }\n}'
@@ -31,6 +37,7 @@ ERRORS = {
     "'b'.*nested deeper": b'"b": ' + b"[" * 65 + b"]" * 65 + b"}",
     "'b'.*base64": b'"b": {"$bytes": "?"}}',
     "'b'.*surrogate": rb'"b": "\ud800"}',
+    "'b'.*max_value_bytes": b'"b": [' + b"1," * 1_100_000 + b"1]}",
     "0 bytes long": b'"": 1}',
     "belong to coord": b'"coord/counter/a": 1}',
     "not UTF-8": b'"b": "\xe9"}',

@@ -8,7 +8,7 @@ which older members omit.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -21,6 +21,7 @@ from coord._backends.control.state_export import report_hashes, snapshot_state
 from coord._backends.control.stored_state import StoredView
 from coord._backends.control.write_limits import write_limits
 from coord._client.remote.engine import Remote
+from coord._client.watches import Event, Watch
 from coord._consensus.machine import commands
 from coord._consensus.machine.sessions import ENDING
 from coord._features.calls.config_writes import Entry, outcome
@@ -41,7 +42,7 @@ from coord._member.group_facts import GroupFacts
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._version import __version__
-from coord.errors import Conflict, Unavailable
+from coord.errors import Compacted, Conflict, Unavailable
 from coord.health import overview_of
 from coord.transports.poller import wait_readable
 
@@ -279,14 +280,30 @@ def _write_limits(request: ControlRequest, timeout: float) -> dict[str, float]:
 
 @_operation("watch")
 def _watch(request: ControlRequest, prefix: str, from_revision: int | None, initial: bool) -> None:
-    watch = request.node.config.watch(
-        prefix, from_revision=from_revision, initial=initial, conflate=from_revision is None, timeout=_POLL_SECONDS
-    )
-    with watch:
-        # The command sends no more data, so a readable socket means that the command or the server is closing it.
-        while not wait_readable([request.connection.fileno()], 0.0):
-            for event in watch:
-                request.send(asdict(event))
+    start = partial(request.node.config.watch, prefix, initial=initial, timeout=_POLL_SECONDS)
+    revision = from_revision
+    sent: set[tuple[str, str]] = set()  # the events of `revision`
+    while True:
+        try:
+            with start(from_revision=from_revision, conflate=from_revision is None) as watch:
+                for event in _events(request, watch):
+                    if event.revision != revision:
+                        revision = event.revision
+                        sent.clear()
+                    if (event.kind, event.key) not in sent:
+                        sent.add((event.kind, event.key))
+                        request.send(asdict(event))
+        except Compacted:
+            if from_revision in (None, revision):
+                raise
+            from_revision = revision  # the history can hold more events than the buffer of a watch
+
+
+def _events(request: ControlRequest, watch: Watch) -> Iterator[Event]:
+    """Yield the events of `watch`. Raises ConnectionClosed when the command has ended."""
+    # The command sends no more data, so a readable socket means that the command or the server is closing it.
+    while not wait_readable([request.connection.fileno()], 0.0):
+        yield from watch
     raise ConnectionClosed
 
 

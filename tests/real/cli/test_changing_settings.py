@@ -12,6 +12,7 @@ import coord
 from cli.deployments import DEPLOYMENTS, Group, Servers
 from cli.harness import error_line, output, parsed, run
 from coord._backends.control.client import ControlClient
+from coord._client import watches
 from support.node_group import STEADY
 from support.ports import free_addresses
 from support.releases import unpack
@@ -138,6 +139,17 @@ def test_put_delete_and_watch(group, before):
     watch = group.start(f"watch k --from-revision {first} -o json")
     watch.wait_for("last")
     assert [json.loads(line)["value"] for line in watch.lines] == [True, "4711", "rival", "new", None, "last"]
+
+
+@pytest.mark.parametrize("group", ["embedded"], indirect=True)
+def test_a_watch_prints_more_history_than_its_buffer_holds(group, monkeypatch):
+    keys = [f"s/{number}" for number in range(9)]
+    for start in 0, 3, 6:
+        load(group, dict.fromkeys(keys[start : start + 3]))
+    monkeypatch.setattr(watches, "BACKLOG", 4)
+    watch = group.start("watch s/ --from-revision 1 -o json")
+    watch.wait_for(keys[-1])
+    assert [json.loads(line)["key"] for line in watch.lines] == keys
 
 
 def test_a_stopped_member_can_be_exported(workdir):

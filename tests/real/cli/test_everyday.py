@@ -128,7 +128,7 @@ TABLE = {
             Row("ls absent/"),
             Row("delete ls/a -o json", '{"key": "ls/a", "deleted": true}'),
             Row("put k one", "<third>"),
-            Row("put k 2 --json", "<fourth>"),
+            Row("put k 2 --json", "<fourth>", err="coord: The type of 'k' changes from str to int."),
             Row(
                 "watch k --from-revision <fourth> --timeout 0.1 -o json",
                 '{"kind": "put", "key": "k", "value": 2, "revision": <fourth>}',

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import error_line, output, run_process
+from cli.harness import error_line, output, run, run_process
 
 CONTROL = "\x1b]0;title\x07\x9b2J"
 VALUES: list[Any] = [
@@ -43,7 +43,7 @@ def test_json_round_trips(node: coord.Node, at: tuple[str, str], value: Any) -> 
     node.config["original"] = value
     text = output("get", "original", "--json", *at)
     assert text.rstrip("\n").isprintable()
-    output("put", "copy", "-", "--json", *at, stdin=text)
+    assert run("put", "copy", "-", "--json", *at, stdin=text).returncode == 0  # the type may change
     assert repr(node.config["copy"]) == repr(value)
 
 

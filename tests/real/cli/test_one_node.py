@@ -33,7 +33,7 @@ def test_values_that_are_json(at: tuple[str, str]) -> None:
     assert json.loads(output("get", "json", *at)) == {"b": [1, 2.5, None, True, "é"]}
     assert run("put", "json", "12", *at).returncode == 0
     assert parsed("get", "json", *at)["value"] == "12"
-    output("put", "json", "12", "--json", *at)
+    assert "to int" in run("put", "json", "12", "--json", *at).stderr
     assert parsed("get", "json", *at)["value"] == 12
     assert "VALUE is not valid JSON" in error_line(2, "put", "json", "{", "--json", *at)
     assert "cannot be stored" in error_line(2, "put", "json", "NaN", "--json", *at)

@@ -29,6 +29,7 @@ MOVED = {
     "backup": "_backends.backup",
     "calls": "_features.calls",
     "cli.control": "cli.flags",
+    "cli.json_values": "_features.settings.json_values",
     "cli.remote": "cli.in_process",
     "control": "_backends.control",
     "engine": "_client",

@@ -96,7 +96,7 @@ def put(args: argparse.Namespace) -> int:
     value = value_of(args)
     with selected(args).connect() as client:
         if args.previous:
-            old, revision = _replace(args, client, "put", value=value, ttl=args.ttl)
+            old, revision = _swap(args, client, "put", value=value, ttl=args.ttl)
         else:
             old = _peek(args, client)
             revision = client.call(
@@ -125,7 +125,7 @@ def _peek(args: argparse.Namespace, client: ControlClient) -> Any:
         return None  # the write reports its own error
 
 
-def _replace(args: argparse.Namespace, client: ControlClient, operation: str, **arguments: Any) -> tuple[Any, Any]:
+def _swap(args: argparse.Namespace, client: ControlClient, operation: str, **arguments: Any) -> tuple[Any, Any]:
     """Run a write. Return exactly the entry that it replaced, or None, and the write's result."""
     deadline = clock() + args.timeout
     while True:
@@ -186,7 +186,7 @@ def _looks_like_json(text: str) -> bool:
 def delete(args: argparse.Namespace) -> int:
     with selected(args).connect() as client:
         if args.previous:
-            old, existed = _replace(args, client, "delete")
+            old, existed = _swap(args, client, "delete")
         else:
             old = None
             existed = client.call("delete", args.timeout, key=args.key, revision=args.if_revision)

@@ -47,6 +47,17 @@ def test_before_the_first_start(workdir: Path) -> None:
     assert list(workdir.iterdir()) == []
 
 
+@pytest.mark.parametrize(("user", "mark"), [("0", PASSED), ("1001", ERROR)])
+def test_only_root_may_examine_the_directory_of_another_user(workdir, monkeypatch, user, mark):
+    with coord.Node(data_dir=workdir / "data", registry=None):
+        pass
+    monkeypatch.setattr(checks, "current_user", lambda: user)
+    monkeypatch.setattr(checks, "other_owner", lambda path: "1000")
+    finding = checks.check_directory(MemberSetup(str(workdir / "data")))
+    assert finding.mark == mark
+    assert "chown" not in finding.fix
+
+
 def test_a_member_that_stops_during_the_examination(workdir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def stop_first(*arguments):
         node.stop()

@@ -296,6 +296,13 @@ def test_alerts_name_the_job_election_or_lock(tmp_path):
     promtool(tmp_path, [(scraped(series, 2), {"alert_rule_test": checks})], render())
 
 
+@needs_promtool
+def test_a_hook_error_gives_one_alert_that_names_its_election(tmp_path):
+    series = HEALTHY | CASES["CoordHookErrors"] | {of("coord_election_hook_errors_total", "b", name="mail"): rising(1)}
+    firing = returns('count by (name) (ALERTS{alertname="CoordHookErrors"})', {'{name="mail"}': 1})
+    promtool(tmp_path, [(scraped(series, 2), {"promql_expr_test": [firing]})], RULES, "10m")
+
+
 def test_faster_scales_all_durations():
     rules = render(faster=60)
     for scaled in ("for: 10000ms", "[5000ms]", "offset 10000ms", "oldest_hold_seconds) > 5 "):

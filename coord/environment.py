@@ -92,7 +92,8 @@ def from_env(
     mode: where this host's member runs. With "process", a worker that holds the GIL does not stall the other workers.
         A client runs no member, so the mode has no effect on it.
     healthcheck: a function that is called periodically on a dedicated thread of each connected process. The process
-        keeps its session and locks only while the function returns a true value in time. It has no variable.
+        renews its session only while the function returns a true value in time. Otherwise, it loses each lock within
+        `session_ttl`, although it can still acquire new ones. This setting has no variable.
 
     Raises ConfigurationError for an invalid or contradictory setting. The message names the variable. Logs a warning
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.

@@ -3,7 +3,7 @@
 // The settings table of a mounted dashboard. status.js calls it, and provides its helpers. Values are never parsed here.
 
 const editor = {
-  /** The latest response of settings.json, and why a later request failed. */
+  /** The latest response of coord-settings.json, and why a later request failed. */
   listing: null,
   failure: "",
   /** For each key, the unsaved `text` and the `row` on which it is based. Polling changes neither. */
@@ -14,7 +14,7 @@ const editor = {
 
 async function loadSettings() {
   try {
-    editor.listing = await request("settings.json");
+    editor.listing = await request("coord-settings.json");
     editor.failure = "";
   } catch (error) {
     editor.failure = `Cannot load the settings. ${error.message}`;
@@ -73,7 +73,7 @@ async function saveSetting({key, revision}, text) {
   let result;
   try {
     const headers = {"Content-Type": "application/json", "X-Coord-Token": (await request("session.json")).token};
-    const reply = await request("setting", {method: "POST", headers, body: JSON.stringify({key, revision, text})}, 60);
+    const reply = await request("coord-setting", {method: "POST", headers, body: JSON.stringify({key, revision, text})}, 60);
     result = {text: reply.message, tone: "good"};
   } catch (error) {
     result = {text: error.message + (error.isUnanswered ? " Check whether the value was saved." : ""), tone: "bad"};

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from functools import partial
@@ -60,7 +61,7 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Any:
         """Return the value of `key`, or `default` if the key does not exist."""
-        if not linearizable and (answer := self._remembered(key, timeout, max_age, min_revision)):
+        if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             return default if answer.value is None else decode_value(answer.value[1])
         return await self._read(partial(self.sync.get, key, default), linearizable, timeout, max_age, min_revision)
 
@@ -74,7 +75,7 @@ class ConfigMap:
         min_revision: int | None = None,
     ) -> Entry | None:
         """Return the `Entry` of `key`, or None if the key does not exist."""
-        if not linearizable and (answer := self._remembered(key, timeout, max_age, min_revision)):
+        if not linearizable and (answer := await self._remembered(key, timeout, max_age, min_revision)):
             now = self._bridge.caller.view.group_time()
             return None if answer.value is None else writes.entry_of(key, record_of(answer.value), now)
         entry: Entry | None = await self._read(
@@ -237,7 +238,7 @@ class ConfigMap:
 
     # -- internal
 
-    def _remembered(
+    async def _remembered(
         self, key: str, timeout: float | timedelta | None, max_age: object, min_revision: object
     ) -> QueryResponse | None:
         """Return a worker's remembered answer to a plain read, or None. Never blocks."""
@@ -250,7 +251,9 @@ class ConfigMap:
         self._bridge.callbacks.bind()
         caller.deadline(loop, timeout)  # an invalid timeout must fail even if the read does not wait
         loop.check()
-        return view.remembered(key)
+        if answer := view.remembered(key):
+            await asyncio.sleep(0)  # a loop that only polls a flag must let other tasks run
+        return answer
 
     async def _read(
         self,

@@ -9,13 +9,18 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS, ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
+from coord._features.calls.config_writes import COMPARISON_FAILED
 from coord._features.settings.json_values import from_json, type_name
 from coord._platform.clock import clock
 from coord._platform.strings import decode
+from coord.cli.export_file import FILE_BYTES_MAX
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import complain, print_json, print_value, printable, report, show_value
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
+
+_PYTHON_CONSTANTS = b"True", b"False", b"None"
+_SPELLING = "In JSON, write true, false or null."
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -137,7 +142,7 @@ def _swap(args: argparse.Namespace, client: ControlClient, operation: str, **arg
             return old, client.call(operation, args.timeout, key=args.key, revision=revision, **arguments)
         except CommandError as error:
             # A conflict has no exit code of its own.
-            if args.if_revision is not None or not str(error).startswith("comparison failed") or clock() >= deadline:
+            if args.if_revision is not None or not str(error).startswith(COMPARISON_FAILED) or clock() >= deadline:
                 raise
 
 
@@ -155,24 +160,31 @@ def value_of(args: argparse.Namespace) -> Any:
         try:
             value = from_json(decode(data))
         except ValueError as error:
-            raise CommandError(
-                f"VALUE is not valid JSON: {error}. Omit --json to store it as a string.", USAGE
-            ) from error
+            advice = _SPELLING if data in _PYTHON_CONSTANTS else "Omit --json to store it as a string."
+            raise CommandError(f"VALUE is not valid JSON: {error}. {advice}", USAGE) from error
         encode_value(value)  # raises an error that identifies any part that cannot be stored
         return value
+    encode_value(data)  # a member would drop the connection instead of refusing a huge value
     try:
         text = data.decode()
     except UnicodeDecodeError:
         return data
     if _looks_like_json(text):
         complain(f"{args.key!r} will be set to a string. To parse the value as JSON, use --json.")
+    elif data in _PYTHON_CONSTANTS:
+        complain(f"{args.key!r} will be set to a string. To store another type, use --json. {_SPELLING}")
     return text
 
 
 def _read_stdin() -> bytes:
     if sys.stdin is None or sys.stdin.isatty():
         raise CommandError("VALUE is '-', but stdin is closed or is a terminal. Pipe the value into stdin.", USAGE)
-    return sys.stdin.buffer.read()
+    data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise CommandError(
+            f"stdin has more than {FILE_BYTES_MAX} bytes, far above max_value_bytes. Nothing was changed."
+        )
+    return data
 
 
 def _looks_like_json(text: str) -> bool:

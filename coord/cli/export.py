@@ -15,7 +15,7 @@ from coord._consensus.machine.values import decode_value
 from coord._features.settings.json_values import to_json
 from coord._features.settings.store import Setting
 from coord.cli.config import is_older_member, warn_about_type
-from coord.cli.export_file import FILE_BYTES_MAX, format_file, parse_file
+from coord.cli.export_file import FILE_BYTES_MAX, KEYS_MAX, format_file, parse_file
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, needs_ascii, printable, report
 from coord.cli.selection import selected
@@ -47,11 +47,18 @@ def export(args: argparse.Namespace) -> int:
         _check_release(args, client)
         stored = _read(client, args.prefix, args.timeout)
     values = {key: decode_value(value) for key, value, _ in stored.values() if value is not None}
-    print(format_file(values, ascii_only=needs_ascii()))
+    text = format_file(values, ascii_only=needs_ascii())
+    print(text)
+    if not values:
+        complain(f"The export is empty, because no setting starts with {args.prefix!r}.")
+    elif len(values) > KEYS_MAX or len(text.encode()) >= FILE_BYTES_MAX:
+        complain("The export is too large for `coord import`. Export each prefix to a file of its own.")
     return OK
 
 
 def import_(args: argparse.Namespace) -> int:
+    if args.prune == "":  # usually an unset shell variable
+        raise _refusal(repr(args.file), "the prefix of --prune is empty", "Pass a prefix, such as flags/")
     wanted = _load(args.file)
     with selected(args).read() if args.dry_run else selected(args).connect() as client:
         _check_release(args, client)
@@ -60,12 +67,15 @@ def import_(args: argparse.Namespace) -> int:
             stored |= _read(client, args.prune, args.timeout)
         changes = _differences(wanted, stored, args.prune)
         limits = client.call("write_limits", args.timeout)
-        _check_sizes(changes, stored, limits)
+        _check_values(changes, limits)
         batches = _batches(changes, limits)
+        _check_totals(batches, stored, limits)
         rows = [_describe(change, stored.get(change.key)) for change in changes]
         for row in rows:
             if row["kind"] == "change":
                 warn_about_type(row["key"], row["previous"], row["value"])
+        if args.prune is not None and not any(key.startswith(args.prune) for key in wanted):
+            complain(f"The file has no key under {args.prune!r}, so --prune deletes every setting with that prefix.")
         if len(batches) > 1:
             complain(
                 f"This import is not atomic, because its {len(changes)} changes need {len(batches)} transactions. "
@@ -96,7 +106,8 @@ def _load(path: str) -> dict[str, bytes]:
     except OSError as error:
         raise _refusal(repr(path), error.strerror or str(error), "Check the path") from error
     except ValueError as error:
-        raise _refusal(repr(path), str(error).removesuffix("."), "Correct the file") from error
+        reason = str(error).partition(" Nothing was changed.")[0].removesuffix(".")
+        raise _refusal(repr(path), reason, "Correct the file") from error
 
 
 def _refusal(subject: str, reason: str, remedy: str, code: int = USAGE) -> CommandError:
@@ -141,20 +152,31 @@ def _size(setting: Setting) -> int:
     return len(setting.key.encode()) + len(setting.value or b"")
 
 
-def _check_sizes(changes: Sequence[Setting], stored: Mapping[str, Setting], limits: Mapping[str, float]) -> None:
-    """Refuse changes that are known to exceed a limit. Keys that were not read may still fill the group."""
+def _check_values(changes: Sequence[Setting], limits: Mapping[str, float]) -> None:
     for key, value, _ in changes:
         if value is not None and len(value) > limits["value_bytes"]:
             reason = f"its value has {len(value)} bytes, but max_value_bytes={limits['value_bytes']}"
             raise _refusal(repr(key), reason, "Shorten or split the value")
-    if not any(change.value for change in changes):
-        return
-    after = {**stored, **{change.key: change for change in changes}}
-    sizes = [_size(setting) + RECORD_OVERHEAD_BYTES for setting in after.values() if setting.value is not None]
-    for name, needed in ("keys", len(sizes)), ("state_bytes", sum(sizes)):
-        if needed > limits[name]:
-            reason = f"the settings would exceed max_{name}={limits[name]}"
-            raise _refusal("the file", reason, "Import fewer keys, or raise the limit")
+
+
+def _check_totals(
+    batches: Sequence[Sequence[Setting]], stored: Mapping[str, Setting], limits: Mapping[str, float]
+) -> None:
+    """Refuse an import that is known to overfill the group. Keys that were not read may still fill it."""
+    sizes = {key: _size(setting) for key, setting in stored.items() if setting.value is not None}
+    for batch in batches:
+        if all(change.value is None for change in batch):
+            return  # only deletions remain
+        for change in batch:
+            if change.value is None:
+                del sizes[change.key]
+            else:
+                sizes[change.key] = _size(change)
+        totals = {"keys": len(sizes), "state_bytes": sum(sizes.values()) + len(sizes) * RECORD_OVERHEAD_BYTES}
+        for name, total in totals.items():
+            if total > limits[name]:
+                reason = f"the settings would exceed max_{name}={limits[name]}"
+                raise _refusal("the file", reason, "Import fewer keys, delete old keys first, or raise the limit")
 
 
 def _batches(changes: Sequence[Setting], limits: Mapping[str, float]) -> list[list[Setting]]:
@@ -179,7 +201,7 @@ def _write(client: ControlClient, batches: Sequence[Sequence[Setting]], timeout:
         except CommandError as error:
             if not written:
                 raise
-            text = f"A transaction failed ({error}). {state} Run the import again to apply the rest."
+            text = f"A transaction failed ({error}). {state} Remove the cause, and run the import again."
             raise CommandError(text, error.code) from error
         if conflict is not None:
             raise CommandError(

@@ -15,7 +15,7 @@ from coord.errors import CoordError
 from coord.options import VALUE_BYTES_MAX
 
 FILE_BYTES_MAX = 64 << 20
-_KEYS_MAX = 100_000
+KEYS_MAX = 100_000
 _SPACE = re.compile(r"[ \t\r\n]*")
 
 
@@ -69,8 +69,8 @@ class _Parser:
             check_key(key)
             if key in self._values:
                 raise ValueError("the key appears twice")
-            if len(self._values) == _KEYS_MAX:
-                raise ValueError(f"the file has more than {_KEYS_MAX} keys, and must be split by prefix")
+            if len(self._values) == KEYS_MAX:
+                raise ValueError(f"the file has more than {KEYS_MAX} keys, and must be split by prefix")
             if not is_setting(key):
                 raise ValueError(f"keys under {OWN_PREFIX!r} belong to coord")
             value, self._position = read_value(self._text, self._position)

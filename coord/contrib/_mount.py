@@ -27,10 +27,10 @@ from coord.metrics.pages import Response, answer_page, json_response, message
 # `Log` would suppress a repeated action.
 _log = blocking_logger("coord.dashboard")
 
-#: The paths below the mount point.
-PAGES = "action", "report.json", "jobs.json", "job.json", "session.json", "settings.json", "setting"
+#: The paths below the mount point. New ones start with "coord-", so that they hide no route of an application.
+PAGES = "action", "report.json", "jobs.json", "job.json", "session.json", "coord-settings.json", "coord-setting"
 #: The paths that accept POST, each with the largest size of its body.
-BODY_BYTES_MAX = {"/action": 8192, "/setting": 1 << 20}
+BODY_BYTES_MAX = {"/action": 8192, "/coord-setting": 1 << 20}
 REFUSED = message(403, "You are not allowed to use this dashboard. Log in, or ask for the permission.")
 _NOT_FOUND = message(404, "There is no such page.")
 _COOKIE = "coord_token"
@@ -103,10 +103,10 @@ class Mount:
         if method not in allowed:
             return message(405, f"Use {allowed[0]} for this path.", ("Allow", ", ".join(allowed)))
         prefix = self._settings if may_edit and self._settings else ""
-        if path in ("/settings.json", "/setting") and not prefix:
+        if path in ("/coord-settings.json", "/coord-setting") and not prefix:
             return message(403, "You may not view or edit settings.") if self._settings else _NOT_FOUND
         if method == "POST":
-            is_allowed = may_operate or path == "/setting"
+            is_allowed = may_operate or path == "/coord-setting"
             if reason := _why_forged(environ) if is_allowed else "You may view jobs, but not operate them.":
                 _log.warning("A dashboard action of %r was refused. %s", user, reason)
                 return message(403, reason)
@@ -114,7 +114,7 @@ class Mount:
                 return refusal
             body = read(int(environ["CONTENT_LENGTH"]))
             return self._act(body, user) if path == "/action" else self._edit(body, user, prefix)
-        if path == "/settings.json":
+        if path == "/coord-settings.json":
             try:
                 return json_response(200, json.dumps(list_settings(caller_of(self._here), prefix)))
             except CoordError as error:

@@ -93,17 +93,23 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
         sender, message = decode_from_member(frame, remote.connection.identity)
     except BadFrame:
         return None
-    if type(message) is not Replies and type(message) is not QueryResponse:
+    if isinstance(call, Proposal):
+        return (
+            _settle(remote, call, message)
+            if type(message) is Replies and _accept(remote, sender.name, message)
+            else None
+        )
+    if type(message) is not QueryResponse or message.number != call.number or message.status == LATE:
         return None
+    return message if _accept(remote, sender.name, message) else None
+
+
+def _accept(remote: Remote, sender: str, message: Replies | QueryResponse) -> bool:
+    """Record the response's index, and return whether it comes from the client's current member."""
     # A member to which the client switches from now on must have this index. One to which it has already switched may
     # not, and answers that were remembered from that member could be older than this response.
     remote.seen.raise_to(message.index)
-    if sender.name != remote.connection.member_name:
-        return None
-    if isinstance(call, Proposal):
-        return _settle(remote, call, message) if type(message) is Replies else None
-    is_answer = type(message) is QueryResponse and message.number == call.number and message.status != LATE
-    return message if is_answer else None
+    return sender == remote.connection.member_name
 
 
 def needs_sending(remote: Remote, proposal: Proposal) -> bool:

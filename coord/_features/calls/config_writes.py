@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from coord._client.view import ConfigReader
     from coord._consensus.machine.records import KeyRecord
 
+#: Commands recognize a conflict by the start of its message, also from members of other releases.
+COMPARISON_FAILED = "comparison failed"
+
 
 @dataclass(slots=True, frozen=True)
 class Entry:
@@ -109,7 +112,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if status == replies.CONFLICT:
         _, key, current = reply
         if current is None:
-            raise Conflict(f"comparison failed: {key!r} is absent; nothing was changed", key=key)
+            raise Conflict(f"{COMPARISON_FAILED}: {key!r} is absent; nothing was changed", key=key)
         value, revision, created, version, session, _ = current
         found: Entry | None
         if value is not None:
@@ -120,7 +123,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
             record = config.get(key)
             found = None if record is None else entry_of(key, record)
         raise Conflict(
-            f"comparison failed: {key!r} is at revision {revision}; nothing was changed",
+            f"{COMPARISON_FAILED}: {key!r} is at revision {revision}; nothing was changed",
             entry=found,
             key=key,
         )

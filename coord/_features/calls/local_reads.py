@@ -9,7 +9,9 @@ and any doubt is resolved by forgetting everything.
 
 from __future__ import annotations
 
+import itertools
 import math
+import time
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
@@ -22,6 +24,7 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._consensus.wire.client_messages import NOTICES, OK, TRACKED, QueryResponse
 from coord._consensus.wire.version import active
+from coord._platform.green_threads import is_gevent_patched
 from coord.transports.dialer import Dialer
 from coord.transports.notice_connection import NoticeConnection
 
@@ -33,6 +36,8 @@ _ANSWER_BYTES_MAX = 128 << 10
 _ROW_BYTES = 300
 #: The shortest interval between two connections to the same member.
 _RECONNECT_SECONDS = 1.0
+#: Under gevent, a loop that only polls a flag would otherwise keep all other greenlets from running.
+_READS_PER_YIELD = 100
 
 #: The arguments of a query after its key or prefix. They are empty for "get".
 _Variant = tuple[Any, ...]
@@ -71,6 +76,7 @@ class LocalReads:
         #: Keys and prefixes that were read recently. Only a repeated read is remembered, so a scan costs nothing.
         self._recent: set[str] = set()
         self._connect_at = -math.inf
+        self._green_reads = itertools.count(1) if is_gevent_patched() else None
 
     def begin(self, remote: Remote) -> None:
         """Called once, on the loop's thread."""
@@ -83,6 +89,8 @@ class LocalReads:
 
     def find(self, text: str, variant: _Variant = ()) -> QueryResponse | None:
         """Return the current answer for the key or prefix `text`, or None if the member must be asked. Never blocks."""
+        if self._green_reads is not None and next(self._green_reads) % _READS_PER_YIELD == 0:
+            time.sleep(0)
         memory = self._memory
         if memory is None or text not in memory.answers:
             return None
@@ -101,7 +109,7 @@ class LocalReads:
             answer = query(TRACKED + name, text, *variant, optional=True)
             if answer.status == OK:
                 if (size := _size_of(answer, variant)) <= _ANSWER_BYTES_MAX:
-                    memory.bytes += int(size)
+                    memory.bytes += size
                     answers[variant] = answer
                 return answer
             # A member of an earlier release has taken over in the meantime.
@@ -140,7 +148,7 @@ class LocalReads:
     def _on_frame(self, memory: _Memory, frame: bytes) -> None:
         if memory.state is _State.ACTIVE:
             for variant, answer in memory.answers.pop(frame.decode(), {}).copy().items():
-                memory.bytes -= int(_size_of(answer, variant))
+                memory.bytes -= _size_of(answer, variant)
             return
         response = inline_calls.answer_in(self._remote, memory.request, frame)
         memory.state = _State.ACTIVE if response is not None and response.status == OK else _State.DECLINED
@@ -169,11 +177,11 @@ class LocalReads:
                 self._memory = _Memory(connection, request)
 
 
-def _size_of(answer: QueryResponse, variant: _Variant) -> float:
-    """Estimate the memory that an answer takes. Return infinity for a range that has further pages."""
+def _size_of(answer: QueryResponse, variant: _Variant) -> int:
+    """Estimate the memory that an answer takes. A range that has further pages counts as too large."""
     rows = (answer.value,) if answer.value else ()
     if variant:
         _, left, rows = answer.value
         if left:
-            return math.inf
+            return _ANSWER_BYTES_MAX + 1
     return sum(_ROW_BYTES + len(row[0]) + len(row[1]) for row in rows)

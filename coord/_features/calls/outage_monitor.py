@@ -33,6 +33,8 @@ class OutageMonitor:
         if (view := self._view()) is None or own.leaving or own.refusal is not None:
             return
         if own.is_valid and view.is_ready():
+            if now >= own.beat_by and own.outage.has_started:
+                return  # a new session is no recovery, because it will not be renewed either
             self._tolerated = OUTAGE_SECONDS
             self._since = math.inf
             own.outage.end(loop.name)

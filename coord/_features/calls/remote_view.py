@@ -66,6 +66,7 @@ from coord._features.calls.inline_caller import inline_call, inline_write
 from coord._features.calls.local_reads import LocalReads
 from coord._member.group_facts import GroupFacts
 from coord._member.membership_requests import FORCE, LEARNER
+from coord._platform.strings import plain
 from coord._platform.threads import copy_error
 from coord.errors import (
     AuthenticationError,
@@ -570,7 +571,7 @@ class RemoteReader:
             return None
         if (mirror := self._cached(key)) is not None:
             return self._record_read(mirror.copy.get(key), mirror)
-        row = self._read("get", key).value
+        row = self._read("get", plain(key)).value
         if row is None:
             self._view.caches.doubt()
             return None

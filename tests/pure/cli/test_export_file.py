@@ -17,7 +17,7 @@ def test_round_trip(values, encoding):
 
 
 def test_too_many_keys(monkeypatch):
-    monkeypatch.setattr(export_file, "_KEYS_MAX", 1)
+    monkeypatch.setattr(export_file, "KEYS_MAX", 1)
     with pytest.raises(ValueError, match="'b': the file has more than"):
         parse_file(b'{"a": 1, "b": 1}')
 

@@ -66,7 +66,10 @@ def test_an_export_restores_every_type_and_only_settings(group):
     config.put("coord/counter/a", 1)
     text = output("export", *group.flags)
     assert list(json.loads(text)) == list(values)
-    load(group, {}, "--prune", "")
+    assert "is empty" in load(group, {}, "--prune", "", code=2).stderr
+    for prefix in "s/", "t/", "co":
+        assert "deletes every setting" in load(group, {}, "--prune", prefix).stderr
+    assert "export is empty" in run("export", *group.flags).stderr
     assert (stored(group), len(stored(group, "t/")), len(stored(group, "coord/counter/"))) == ({}, 2, 1)
     file = group.directory / "settings.json"
     file.write_text(text, encoding="utf-16", newline="\r\n")
@@ -113,6 +116,9 @@ def test_the_limits_are_those_of_the_group(deployment, servers):
         assert "not atomic" in load(group, dict.fromkeys("ab", "x" * 70_000)).stderr
         if deployment != "client":
             assert "max_keys=200. Nothing" in load(group, dict.fromkeys(range(201)), code=2).stderr
+            load(group, {f"s/old{number}": 0 for number in range(100)})
+            replacement = {f"s/new{number}": 0 for number in range(150)}
+            assert "old keys first" in load(group, replacement, "--prune", "s/", code=2).stderr
 
 
 def test_a_concurrent_change_is_not_overwritten(group, before):
@@ -150,6 +156,16 @@ def test_a_watch_prints_more_history_than_its_buffer_holds(group, monkeypatch):
     watch = group.start("watch s/ --from-revision 1 -o json")
     watch.wait_for(keys[-1])
     assert [json.loads(line)["key"] for line in watch.lines] == keys
+
+
+def test_huge_input_is_refused_without_a_member(workdir):
+    assert "max_value_bytes" in error_line(1, "put", "k", "-", "-d", str(workdir), stdin="x" * 3_000_000)
+    assert "stdin has more" in error_line(1, "put", "k", "-", "-d", str(workdir), stdin="x" * 70_000_000)
+
+
+@pytest.mark.parametrize("flags", [(), ("--json",)])
+def test_a_python_constant_gets_its_json_spelling(workdir, flags):
+    assert "write true, false or null" in run("put", "k", "False", *flags, "-d", str(workdir)).stderr
 
 
 def test_a_stopped_member_can_be_exported(workdir):

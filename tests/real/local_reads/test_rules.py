@@ -226,6 +226,16 @@ def test_a_forked_child_neither_uses_nor_consumes_its_parents_notices(site):
     assert site.reader.config["flags/a"] == 2
 
 
+def test_a_key_with_its_own_hash_gets_its_notice(site):
+    class Key(str):
+        def __hash__(self):
+            return 1
+
+    site.remember(Key("flags/a"))
+    site.writer.config["flags/a"] = 2
+    assert site.reader.config.get(Key("flags/a")) == 2
+
+
 def test_a_stopped_handle_raises(site):
     site.remember("flags/a")
     site.reader.stop()
@@ -273,6 +283,10 @@ def test_an_async_read_needs_no_thread(site, monkeypatch):
                 patch.setattr(Bridge, "submit", None)
                 assert await here.config.get("flags/a", timeout=1) == (await here.config.entry("flags/a")).value == 1
                 assert await here.config.get("absent", 7) == 7
+                other_task = asyncio.create_task(asyncio.sleep(0))
+                for _ in range(3):
+                    await here.config.get("absent")
+                assert other_task.done()
             await asyncio.to_thread(site.writer.config.put, "flags/a", 2)
             assert await here.config.get("flags/a") == 2
         with pytest.raises(coord.ClosedError):
@@ -293,10 +307,14 @@ with coord.from_env(data_dir=sys.argv[1]) as here:
         while switches:
             switches.clear()
             assert here.config["flags/a"] == value
+    other_greenlet = gevent.spawn(int)
+    for _ in range(1000):
+        here.config["flags/a"]
+    assert other_greenlet.ready()
 """
 
 
-def test_a_local_read_does_not_yield_under_gevent(site):
+def test_local_reads_yield_only_rarely_under_gevent(site):
     pytest.importorskip("gevent")
     command = [sys.executable, "-c", GREENLET, site.settings["data_dir"]]
     done = subprocess.run(command, capture_output=True, text=True, timeout=LONG_WAIT)

@@ -105,3 +105,17 @@ def test_a_closed_stream_is_skipped(monkeypatch, capsys):
     logs.flush(MAX_WAIT)
     assert streams[1].getvalue().count("stopping") == 1
     assert "Logging error" not in capsys.readouterr().err
+
+
+def test_a_new_session_of_an_unhealthy_process_is_no_recovery(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("coord._features.calls.outage_monitor.OUTAGE_SECONDS", 0.0)
+    monkeypatch.setattr("coord._client.loop._PERIODIC_SECONDS", 0.05)
+    options = coord.Options(session_ttl=2.0, election_timeout=(0.75, 1.0))
+    with coord.Node(data_dir=tmp_path, options=options, registry=None) as node:
+        node.session.beat(0.01)
+        until(lambda: "missed session.beat()" in caplog.text)
+        sessions = set()
+        until(lambda: sessions.add(node.session.id) or len(sessions - {None, 0}) == 3, "two new sessions")
+        assert "available again" not in caplog.text.partition("missed session.beat()")[2]
+        node.session.beat(float("inf"))
+        until(lambda: "available again" in caplog.text)

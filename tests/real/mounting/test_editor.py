@@ -62,16 +62,16 @@ def test_only_current_settings_under_the_prefix_are_changed(deployment):
         assert viewer.edit("c/new", "2", 0).status_code == 409
         assert viewer.edit("c/k", "2", revision, {"X-Coord-Token": ""}).status_code == 403
         assert [viewer.edit("c/k", text, revision).status_code for text in "34"] == [200, 409]
-        assert [(row["key"], row["text"]) for row in viewer.get("settings.json")["rows"]] == [("c/k", "3")]
+        assert [(row["key"], row["text"]) for row in viewer.get("coord-settings.json")["rows"]] == [("c/k", "3")]
 
 
 def test_the_editor_is_off_by_default_and_on_the_metrics_port(here):
     revision = here.config.put("s/k", "hunter2")
-    assert Viewer.of(here, settings="s/").get("settings.json")["count"] == 1
+    assert Viewer.of(here, settings="s/").get("coord-settings.json")["count"] == 1
     port = httpx.Client(transport=httpx.WSGITransport(http.wsgi(here)), base_url="http://shop.test")
     for client in Viewer.of(here).client, port:
-        assert client.get("/settings.json").status_code == 404
-        assert client.post("/setting", json={"key": "s/k", "text": "", "revision": str(revision)}).is_client_error
+        assert client.get("/coord-settings.json").status_code == 404
+        assert client.post("/coord-setting", json={"key": "s/k", "text": "", "revision": str(revision)}).is_client_error
         assert "hunter2" not in client.get("/report.json").text
     for prefix in "", "coord/", True:
         with pytest.raises((TypeError, ValueError), match="Pass the prefix"):

@@ -67,9 +67,9 @@ def test_fastapi(here, is_async, root_path):
             client.headers["X-Coord-Token"] = (await client.get("session.json")).json()["token"]
             assert (await client.post("action", json=PAUSE)).json() == {"message": "job is paused."}
             assert (await client.post("action", content=endless())).status_code == 413
-            assert (await client.post("setting", content=endless())).status_code == 413
+            assert (await client.post("coord-setting", content=endless())).status_code == 413
             edit = {"key": "flags/a", "revision": str(await handle.config.put("flags/a", "")), "text": "x" * 20_000}
-            assert (await client.post("setting", json=edit)).status_code == 200
+            assert (await client.post("coord-setting", json=edit)).status_code == 200
 
     asyncio.run(main())
     assert (threading.current_thread() in threads) == is_async, "a regular callback must not block the event loop"
@@ -113,7 +113,7 @@ def test_flask(here):
     assert viewer.post(json=PAUSE).status_code == 200
     assert viewer.await_state("job", "paused")["pause"]["by"] == "ada"
     assert viewer.edit("flags/on", "false", here.config.put("flags/on", True)).status_code == 200
-    assert viewer.get("settings.json")["rows"][0]["text"] == "false"
+    assert viewer.get("coord-settings.json")["rows"][0]["text"] == "false"
     for user, status in (None, 403), ("?", 401):
         users.append(user)
         assert viewer.client.get("/coord/jobs.json").status_code == status
@@ -199,13 +199,13 @@ def test_the_django_example(directory, interface):  # noqa: F811
             until(lambda: viewer.act("pause", name).is_success, "the pause")
             assert viewer.await_state(name, "paused")["pause"]["by"] == "operator"
             assert not viewer.get("session.json")["settings"]
-            assert client.get("/coord/settings.json").status_code == 403
+            assert client.get("/coord/coord-settings.json").status_code == 403
             assert viewer.edit("flags/on", "false", 1).status_code == 403
             assert log_in("editor") == 200
             assert viewer.act("resume", name).status_code == 403
-            rows = until(lambda: client.get("/coord/settings.json").json().get("rows"), "the settings")
+            rows = until(lambda: client.get("/coord/coord-settings.json").json().get("rows"), "the settings")
             until(lambda: viewer.edit("flags/on", "false", rows[0]["revision"]).status_code != 503, "the edit")
-            assert until(lambda: client.get("/coord/settings.json").json().get("rows"))[0]["text"] == "false"
+            assert until(lambda: client.get("/coord/coord-settings.json").json().get("rows"))[0]["text"] == "false"
         server.stop()
     assert "'operator' asked to pause job 'sessions/clear'" in server.log()
     assert "Traceback" not in server.log()

@@ -43,7 +43,7 @@ class Viewer:
         return self.post(json={"action": action, "name": name, **fields})
 
     def edit(self, key, text, revision, headers=None) -> httpx.Response:
-        return self.post(headers, "setting", json={"key": key, "text": text, "revision": str(revision)})
+        return self.post(headers, "coord-setting", json={"key": key, "text": text, "revision": str(revision)})
 
     def run(self, name, **fields):
         """Run a job. On a busy machine, the request may be withdrawn before a worker has started the run."""

@@ -30,6 +30,7 @@ AsgiApp = Callable[
 _ASSETS = {
     "": ("status.html", "text/html"),
     "script": ("status.js", "text/javascript"),
+    "elections": ("elections.js", "text/javascript"),
     "settings": ("settings.js", "text/javascript"),
     "style": ("status.css", "text/css"),
     "icon": ("status.svg", "image/svg+xml"),

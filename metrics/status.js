@@ -361,9 +361,10 @@ function electionCells(election, report) {
   const [name, leader, held, waiting, token] = lockCells(election);
   const failure = report.failures?.find(failure => failure.election === name);
   const retrying = failure?.retrying.map(({owner, at}) => h("div", {}, `${owner} (retry `, ahead(at), ")"));
+  const form = transferForm(election);
   return [
     name, leader, held,
-    retrying?.length ? h("div", {}, waiting, retrying) : waiting,
+    retrying?.length || form ? h("div", {}, waiting, retrying, form) : waiting,
     token,
     failure ? h("a", {href: link("failures", workName(failure)), class: failure.failing && "bad"}, ago(failure.at)) : none(),
   ];
@@ -669,21 +670,25 @@ async function act(button) {
   (body.again ? button.form.querySelector("[value=run]") : button).focus();
   view.results.set(name, {text: "Working…", tone: "dim", isPending: true});
   render();
-  let result, isSent = false, isAnswered = true;
+  const result = await sendAction(body);
+  if (!result.isUnanswered) await catchUp(name);
+  view.results.set(name, result);
+  render();
+}
+
+/** Send an action, and return its result for display. */
+async function sendAction(body) {
+  let isSent = false;
   try {
     // The token of an earlier request may have expired.
     const headers = {"Content-Type": "application/json", "X-Coord-Token": (await request("session.json")).token};
     isSent = true;
     const reply = await request("action", {method: "POST", headers, body: JSON.stringify(body)}, 60);
-    result = {text: reply.message, tone: reply.completed ? "warn" : "good", isCompleted: reply.completed};
+    return {text: reply.message, tone: reply.completed ? "warn" : "good", isCompleted: reply.completed};
   } catch (error) {
-    isAnswered = !error.isUnanswered;
-    const advice = isSent && !isAnswered ? " Check whether the action took effect before you retry." : "";
-    result = {text: error.message + advice, tone: "bad"};
+    const advice = isSent && error.isUnanswered ? " Check whether the action took effect before you retry." : "";
+    return {text: error.message + advice, tone: "bad", isUnanswered: error.isUnanswered};
   }
-  if (isAnswered) await catchUp(name);
-  view.results.set(name, result);
-  render();
 }
 
 // ---- Input.
@@ -741,7 +746,7 @@ document.addEventListener("click", event => {
     follow(anchor.hash);
   } else if (button?.form) {
     event.preventDefault();  // Enter in a field also arrives as a click on the submit button
-    act(button);
+    "election" in button.form.dataset ? transferElection(button) : act(button);
   } else if (button?.dataset.state) {
     filter(view.search, button.dataset.state);
   } else if (button?.id === "raft") {

@@ -25,9 +25,10 @@ from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
 from coord._features.jobs.stacks import stack_of
-from coord._features.leadership import SUSPENDED, Leadership, may_work
+from coord._features.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
 from coord._features.lock import ELECTION, lock_delay
-from coord._features.work import Work, WorkCall
+from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
+from coord._features.work import AsyncHook, Work, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, name_of
@@ -57,7 +58,9 @@ _REFUSED_SECONDS = 1.0
 #: Seconds for which a hook may keep the later hooks waiting before this is logged.
 _BLOCKING_SECONDS = 5.0
 #: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
-_LOG_FLUSH_SECONDS = 1.0
+LOG_FLUSH_SECONDS = 1.0
+#: Seconds between checks whether the `leader_only` calls of a transferred term have returned.
+_CALLS_SECONDS = 0.05
 #: The maximum duration of one wait in seconds, and the value that means no limit.
 _WAIT_SECONDS_MAX, FOREVER = 1e6, float("inf")
 
@@ -85,6 +88,7 @@ class Candidate:
     _log_level = logging.INFO
     #: The noun used for the holder when logging that its work did not stop.
     _noun = "leader"
+    _answers_transfers = True
 
     def __init__(
         self,
@@ -124,6 +128,8 @@ class Candidate:
         self.wanted = False
         #: Identifies the call of `run` or `lead` that is in progress, if any.
         self.occupied: object = None
+        #: Whether that call campaigns again after its term has ended.
+        self.call_repeats = False
         self.term: Term | None = None
         #: The candidate is backing off before it campaigns again.
         self._backing_off = False
@@ -387,6 +393,10 @@ class Candidate:
         replica.own.watchers.append(self._watcher)
         arguments = self._attached_loop.name, self._start_verb, self.name, request.token
         _log.log(self._log_level, "%s: %s %r, token %d", *arguments, election=self.name, token=request.token)
+        if self._answers_transfers:
+            step_down = partial(self._run_locked, self._step_down, term)
+            incumbent = Incumbent(request, partial(self._why_not_transferable, term), step_down)
+            term.stop_answering = answer_transfers(self._caller, self._attached_loop, incumbent)
         self._begin_work(term)
         if request.lease is not None:
             self._lease_changed(request.lease, request.lease.state(replica.now))
@@ -493,6 +503,21 @@ class Candidate:
         elif state == JEOPARDY and self.jeopardy_hooks and not term.ending:
             self._run_hooks(term, " in jeopardy", self._call_jeopardy)
 
+    def _why_not_transferable(self, term: Term) -> str:
+        if term.ending or not self.wanted:
+            return IS_STOPPING
+        return CANNOT_CAMPAIGN if self.occupied and not self.call_repeats else ""
+
+    def _step_down(self, term: Term, successor: str) -> None:
+        """End the term at an operator's request. The candidate campaigns again afterwards."""
+        if term.ending:
+            return
+        term.successor = successor
+        term.is_transferred = True
+        self._end_term(term, RESIGNED)
+        if not term.finished:
+            self._monitor_stop(term)  # unlike a resignation, a transfer has no caller that would notice stuck work
+
     def _end_interrupted_term(self, term: Term) -> None:
         """End a term whose work was interrupted by an actual or apparent loss of leadership."""
         if term is self.term:
@@ -511,6 +536,8 @@ class Candidate:
         term.expired = True
         lapse(term.leadership, SUSPENDED)
         self._end_term(term, reason)
+        if not term.tasks:
+            self._finish(term)  # a transfer may be waiting for `leader_only` calls
         if not term.finished:
             self._monitor_stop(term)
 
@@ -536,11 +563,15 @@ class Candidate:
 
     def _finish(self, term: Term) -> None:
         """Release the lock after all work has stopped."""
+        if term.is_transferred and calls_of(term.leadership) and not term.expired:
+            self._attached_loop.later(_CALLS_SECONDS, partial(self._run_locked, self._finish, term))
+            return
         with self.condition:
             if term.finished:
                 return
             term.finished = True
             self.condition.notify_all()
+        term.stop_answering()
         leadership, requests = term.leadership, self._attached_loop.engine.requests
         retire(leadership)
         if term.expired:
@@ -668,20 +699,29 @@ class Candidate:
         hook: Callable[..., object],
         check: Callable[[], None],
         failed: Callable[[BaseException], None],
+        leadership: Leadership,
         *arguments: Any,
     ) -> bool:
         """Call `hook`, unless `check` raises NotStarted. If the hook raises, call `failed` and return False."""
         name = self._attached_loop.name
+        has_failed = False
 
         def report(error: BaseException) -> None:
-            _log.failure(error, "%s: a hook of election %r raised an exception", name, self.name)
+            nonlocal has_failed
+            if not is_clean_exit(error, leadership):
+                has_failed = True
+                _log.failure(error, "%s: a hook of election %r raised an exception", name, self.name)
+            elif hook in self.revoked_hooks and not isinstance(hook, AsyncHook):
+                _log.warning("%s: sys.exit() in on_revoked of election %r does not end the process.", name, self.name)
 
         call = WorkCall(self._caller, Work("election", self.name), check, report)
         try:
-            call.run_hook(hook, "an election hook", *arguments)
+            call.run_hook(hook, "an election hook", leadership, *arguments)
         except (KeyboardInterrupt, NotStarted):
             raise
         except BaseException as error:
+            if isinstance(error, SystemExit) and not has_failed:
+                return True
             self._handle.failures += 1
             self._attached_loop.engine.counters.hook_failed(ELECTION + self.name)
             failed(error)
@@ -710,9 +750,10 @@ class Candidate:
 
     def _check_stopped(self, term: Term) -> None:
         loop, on_stuck = self._attached_loop, self._on_stuck
-        self._log_stuck(term, f"is still running {self._stop_timeout:g} s after the leadership was lost", loop.name)
+        event = "the leadership was lost" if term.expired else "a transfer was requested, so the lock is kept"
+        self._log_stuck(term, f"is still running {self._stop_timeout:g} s after {event}", loop.name)
         if on_stuck == "abort":
-            logs.flush(_LOG_FLUSH_SECONDS)
+            logs.flush(LOG_FLUSH_SECONDS)
             os._exit(_EXIT_STATUS)
         elif callable(on_stuck):
             loop.dispatcher.run(lambda: _call_stuck(on_stuck, term.leadership))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
@@ -20,6 +21,7 @@ from coord._features.candidate import (
     CLOSED,
     ELECTIONS,
     FOREVER,
+    LOG_FLUSH_SECONDS,
     RESIGNED,
     Candidate,
     registering,
@@ -28,8 +30,8 @@ from coord._features.checks import check_name, check_number, check_ttl, timeout_
 from coord._features.election_term import Term
 from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
-from coord._features.leadership import Leader, Leadership, Observation, encode, read
-from coord._features.lock import ELECTION, check_delay, gate_notice
+from coord._features.leadership import Leader, Leadership, Observation, calls_of, encode, read
+from coord._features.lock import ELECTION, check_delay, default_delay, gate_notice
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
@@ -98,6 +100,8 @@ class Election:
         #: The number of hook calls that raised an exception.
         self.failures = 0
         self._caller = caller_of(coordinator)
+        if on_stuck == "abort":
+            warn_if_abort_is_late(self._caller, f"Election {self.name!r}", stop_timeout, lock_delay, ttl)
         self._candidate = Candidate(
             self,
             self._caller,
@@ -113,6 +117,8 @@ class Election:
         self._closed_by_stop = False
         #: The candidate campaigns again after each restart of the coordinator.
         self._survives_restart = False
+        #: The calls of `coord.aio.Election.run` in progress. Each enters `lead` repeatedly.
+        self._async_runs = 0
         self._caller.register(self)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -128,8 +134,8 @@ class Election:
         """Call `fn(leadership, reason)` at the end of each term, once its `on_elected` hooks have returned. Returns
         `fn`.
 
-        `reason` is "resigned", "closed", "failed" (a hook raised an exception), "suspended" (the lease expired), or one
-        of the reasons of `Hold.on_lost`.
+        `reason` is "resigned" (also for a transfer), "closed", "failed" (a hook raised an exception), "suspended" (the
+        lease expired), or one of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
         self._candidate.revoked_hooks.append(ignoring_arguments(fn))
@@ -190,8 +196,8 @@ class Election:
     def run(self, fn: Callable[..., T], *args: Any, **kwargs: Any) -> T | None:
         """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until `fn` ends.
 
-        `fn` should return soon after `leadership.stopping` is set. If leadership was lost before `fn` ended, its result
-        or exception is discarded and the candidate campaigns again.
+        `fn` should return soon after `leadership.stopping` is set. If leadership was lost or transferred before `fn`
+        ended, its result or exception is discarded and the candidate campaigns again.
 
         Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits. Raises
         the exception from `fn`, Moved, or the error that stopped the member. In all cases the candidate has resigned.
@@ -199,7 +205,7 @@ class Election:
         """
         check_sync(fn, "Election.run")
         self._caller.await_start(-1)
-        with self._occupy() as loop:
+        with self._occupy(repeats=True) as loop:
             while (term := self._await_term(loop, FOREVER)) is not None:
                 again, result = self._serve(loop, term, fn, args, kwargs)
                 if not again:
@@ -221,7 +227,7 @@ class Election:
         started, left = self._caller.try_start(seconds) if seconds else (True, 0.0)
         if not started:
             raise LockTimeout(f"election {self.name!r} was not won in time. {self._caller.still_starting()}")
-        with self._occupy() as loop:
+        with self._occupy(repeats=self._async_runs > 0) as loop:
             term = self._await_term(loop, left or 0.0)
             if term is None:
                 raise self._not_elected(seconds)
@@ -289,7 +295,7 @@ class Election:
             raise ClosedError(f"This candidate for election {self.name!r} was closed. Create a new candidate.")
 
     @contextmanager_with_backstop
-    def _occupy(self) -> Generator[Loop, None, None]:
+    def _occupy(self, *, repeats: bool) -> Generator[Loop, None, None]:
         """Campaign for one call of `run` or `lead`, and resign when that call ends for any reason."""
         loop, candidate, call = self._caller.running_loop(), self._candidate, object()
         loop.check()
@@ -302,6 +308,7 @@ class Election:
                             f"This candidate for election {self.name!r} is already in run() or lead(). Use another "
                             "candidate."
                         )
+                    candidate.call_repeats = repeats
                     candidate.occupied = call
                     candidate.want()
                 candidate.attach(loop)
@@ -431,6 +438,23 @@ def check_stopping(stop_timeout: float | timedelta, on_stuck: object) -> float:
     return float(stop_timeout)
 
 
+def warn_if_abort_is_late(
+    caller: Caller, subject: str, stop_timeout: float, lock_delay: float | None, ttl: float | None = None
+) -> None:
+    """Warn if `on_stuck="abort"` can fire after the lock-delay, which is all that holds back a successor."""
+    delay = default_delay(caller.options, ttl) if lock_delay is None else lock_delay
+    if stop_timeout + LOG_FLUSH_SECONDS > delay:
+        safe = f"stop_timeout={delay / 2:g}" if delay >= 2 * LOG_FLUSH_SECONDS else "stop_timeout=5 and lock_delay=10"
+        _log.warning(
+            '%s has on_stuck="abort" with stop_timeout=%g, but a successor can start %g s after the lock is lost. '
+            "Stuck work could then run in two processes. Pass %s.",
+            subject,
+            stop_timeout,
+            delay,
+            safe,
+        )
+
+
 # ---------------------------------------------------------------------------------------------------------------------
 # Functions for `Coordinator`.
 
@@ -472,8 +496,14 @@ def leader_only(
             decorated.prepare(arguments, keywords)
             leadership = find()
             if leadership is not None:
-                with working_under(leadership):
-                    return decorated.call(arguments, keywords, leadership=leadership)
+                this_call = object()
+                try:
+                    calls_of(leadership).add(this_call)
+                    if not leadership.stopping.is_set():
+                        with working_under(leadership):
+                            return decorated.call(arguments, keywords, leadership=leadership)
+                finally:
+                    calls_of(leadership).discard(this_call)
             if caller.loop is not None:
                 caller.running_loop().check()
             if otherwise == "raise":
@@ -516,6 +546,21 @@ class _OnLeaderElection(Election):
 def is_campaigning(election: Election) -> bool:
     """Return whether the candidate has volunteered, and has not resigned or been closed since then."""
     return election._candidate.wanted
+
+
+@contextmanager
+def leading_repeatedly(election: Election) -> Generator[None, None, None]:
+    """Let the `lead` blocks inside this block accept transfers, because the caller campaigns again after each."""
+    election._async_runs += 1
+    try:
+        yield
+    finally:
+        election._async_runs -= 1
+
+
+def is_being_transferred(election: Election) -> bool:
+    term = election._candidate.term
+    return term is not None and term.is_transferred and is_campaigning(election)
 
 
 def begin_close_all(caller: Caller, *, keep_idle: bool) -> list[tuple[Candidate, Term | None]]:

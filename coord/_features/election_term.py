@@ -35,6 +35,10 @@ class Term:
         #: An `on_elected` hook raised an exception.
         self.failed = False
         self.successor = ""
+        #: An operator has ended the term.
+        self.is_transferred = False
+        #: Stops answering transfer requests.
+        self.stop_answering: Callable[[], None] = lambda: None
         #: All work has stopped, and the lock is released or lost.
         self.finished = False
         #: This is a forked child, and the term is the parent's.

@@ -519,6 +519,12 @@ def retire(hold: Hold) -> None:
     hold._lost.set()
 
 
+def release_to(hold: Hold, successor: str) -> None:
+    """Release the lock to the first waiting request of the owner `successor`. Blocks for at most `default_timeout`."""
+    retire(hold)
+    hold._send("release", partial(hold._loop.engine.requests.release, successor=successor))
+
+
 def check_granted(hold: Hold) -> None:
     """Check that the lock is still held before a `with` block starts. If not, abandon `hold` and raise LockLost."""
     if not hold.held():

@@ -66,9 +66,9 @@ class Leadership(Hold):
 
     `held()` returns False from that moment, even if other threads hang.
 
-    The `stopping` event is set when the leader's work must stop, because leadership was lost or the candidate resigned
-    or was closed. After a resignation or close, leadership is held until the work has stopped. The `lost` event is set
-    when the term has ended for any reason.
+    The `stopping` event is set when the leader's work must stop, because leadership was lost or is being
+    transferred, or the candidate resigned or was closed. Unless it was lost, leadership is held until the work has
+    stopped. The `lost` event is set when the term has ended for any reason.
     """
 
     _lost_error = LeadershipLost
@@ -92,6 +92,7 @@ class Leadership(Hold):
         self._election_name = election
         self._on_end = ended
         self._on_release = give_up
+        self._calls: set[object] = set()
         #: Set when the work must stop.
         self.stopping: threading.Event = loop.event()
 
@@ -152,6 +153,16 @@ class Leadership(Hold):
 def may_work(leadership: Leadership) -> bool:
     """Return whether new work may start in this term."""
     return not leadership.stopping.is_set() and leadership.held()
+
+
+def calls_of(leadership: Leadership) -> set[object]:
+    """Return a set with an item per running `leader_only` call. A call adds itself before it checks `stopping`."""
+    return leadership._calls
+
+
+def is_clean_exit(error: BaseException, leadership: Leadership) -> bool:
+    """Return whether the work has ended with `sys.exit()` when it was asked to stop, as many main loops do."""
+    return isinstance(error, SystemExit) and leadership.stopping.is_set()
 
 
 # ---------------------------------------------------------------------------------------------------------------------

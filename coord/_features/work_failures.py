@@ -53,7 +53,7 @@ class WorkFailure(NamedTuple):
     #: The shard's item, or "" for an election.
     item: str
     at: float
-    #: The number of related failures that were recorded.
+    #: The number of failures that were recorded since the work last recovered.
     failures: int
     #: For the workers that failed recently, the time at which their retry delay ends.
     retries: dict[str, float]
@@ -75,7 +75,7 @@ class WorkFailure(NamedTuple):
             return self
         retries = previous.retries | {self.by: max(self.retry_at, previous.retries.get(self.by, 0.0))}
         return self._replace(
-            failures=previous.failures + 1,
+            failures=1 if self.at >= previous.recovers_at else previous.failures + 1,
             retries=_latest(retries),
             probation=max(self.probation, previous.probation),
         )

@@ -21,7 +21,7 @@ from coord._features import leadership as leaderships
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
-from coord._features.leadership import Leader, Leadership, may_work
+from coord._features.leadership import Leader, Leadership, calls_of, may_work
 from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
@@ -113,17 +113,23 @@ class Election:
         """Campaign for leadership, and await `fn(leadership, ...)` in the current task once elected.
 
         When `fn` ends, the candidate resigns, and this method returns the function's result or raises its exception. If
-        leadership is lost first, `fn` is cancelled and the candidate campaigns again. If other code calls `resign` or
-        `close`, `fn` is cancelled and this method returns None.
+        leadership is lost or transferred first, `fn` is cancelled and the candidate campaigns again. If other code
+        calls `resign` or `close`, `fn` is cancelled and this method returns None.
         """
         check_callable(fn, "Election.run")
+        with elections.leading_repeatedly(self.sync):
+            return await self._run(lambda leadership: fn(leadership, *arguments, **keywords))
+
+    async def _run(self, fn: Callable[[Leadership], Awaitable[T]]) -> T | None:
         while True:
             lead = self.lead()
             try:
                 async with lead as leadership:
                     with working_under(leadership):
-                        result: Any = fn(leadership, *arguments, **keywords)
+                        result: Any = fn(leadership)
                         value: T = check_result(await result if isawaitable(result) else result, "Election.run")
+                    if elections.is_being_transferred(self.sync):
+                        raise LeadershipLost(f"Election {self.name!r} was transferred.")
                     return value
             except LockTimeout:
                 if lead._was_elected:
@@ -302,12 +308,21 @@ def leader_only(
         async def call(*arguments: Any, **keywords: Any) -> Any:
             function.prepare(arguments, keywords)
             leadership: Leadership | None = await bridge.query(find)
-            if leadership is None or not may_work(leadership):  # the event loop may have been blocked since `find`
-                if otherwise == "raise":
-                    raise NotHeld(
-                        f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."
-                    )
-                return None
+            if leadership is not None:
+                this_call = object()
+                try:
+                    calls_of(leadership).add(this_call)
+                    if may_work(leadership):  # the event loop may have been blocked since `find`
+                        return await call_as(leadership, arguments, keywords)
+                finally:
+                    calls_of(leadership).discard(this_call)
+            if otherwise == "raise":
+                raise NotHeld(
+                    f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."
+                )
+            return None
+
+        async def call_as(leadership: Leadership, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
             interruption = Interruption(leadership.lost)
             try:
                 with working_under(leadership):

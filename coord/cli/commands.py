@@ -14,7 +14,8 @@ from coord.cli.parser import Parser
 
 #: The commands under each heading of `coord --help`.
 _GROUPS = {
-    "Everyday use": "job worker once lock run-if-leader session get put delete ls watch export import shards status",
+    "Everyday use": "job worker once lock election run-if-leader session get put delete ls watch export import "
+    "shards status",
     "Operating a group": "members leader history transfer node member doctor hash bench snapshot recover wal keygen "
     "schema monitoring demo completion",
     "Advanced": "txn register move",
@@ -92,6 +93,8 @@ def _load(command: str) -> Callable[[Any], None]:
             from coord.cli.register import add_parser
         case "lock":
             from coord.cli.lock import add_parser
+        case "election":
+            from coord.cli.election import add_parser
         case "session":
             from coord.cli.session import add_parser
         case "txn":

@@ -7,7 +7,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from coord._backends.control.errors import OK, USAGE, CommandError, exit_code
+from coord._backends.control.protocol import REPEATED_ELECTION, TRANSFERRED
 from coord.cli.child import NOT_RUNNABLE, Child, Signals, find
+from coord.cli.config import is_older_member
 from coord.cli.flags import add_node_arguments
 from coord.cli.init import fork_if_pid_1
 from coord.cli.output import Interrupted
@@ -105,7 +107,7 @@ def run_if_leader(args: argparse.Namespace) -> int:
                     return outcome.exit_code(signals)
                 if outcome.seconds >= _STEADY_SECONDS:
                     after_runs.reset()
-                pause = after_runs.next()
+                pause = 0.0 if outcome.why == TRANSFERRED else after_runs.next()
             if signals.wait(pause):
                 return 128 + signals.number if args.once else OK
 
@@ -120,7 +122,8 @@ def _campaign(args: argparse.Namespace, signals: Signals) -> CommandResult:
     with ExitStack() as stack:
         with signals.interrupting():
             client = stack.enter_context(selected(args).connect_for_program())
-        request_hold(client, "election", args.election, priority=args.priority, value=args.value)
+            kind = "election" if args.once or is_older_member(args, client) else REPEATED_ELECTION
+        request_hold(client, kind, args.election, priority=args.priority, value=args.value)
         return Supervisor(
             client,
             signals,

@@ -144,7 +144,14 @@ class Mount:
             is_down = isinstance(error, Unavailable | OutcomeUnknown | ClosedError)
             status, reply = 404 if isinstance(error, UnknownJob) else 503 if is_down else 409, {"message": str(error)}
         # A warning, because the default logging configuration drops lower levels.
-        _log.warning("Dashboard user %r asked to %s job %r: %r", user, action.action, action.name, reply["message"])
+        _log.warning(
+            "Dashboard user %r asked to %s %s %r: %r",
+            user,
+            action.action,
+            action.subject,
+            action.name,
+            reply["message"],
+        )
         return json_response(status, json.dumps(reply))
 
     def _edit(self, body: bytes, user: str, prefix: str) -> Response:

@@ -23,6 +23,8 @@ from coord._backends.control.protocol import (
     LEASE,
     LOST,
     RELEASE,
+    REPEATED_ELECTION,
+    TRANSFERRED,
     WAITING,
     BadControlFrame,
     receive_frame,
@@ -37,9 +39,10 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import WaitStep
 from coord._features.checks import check_name
-from coord._features.hold import Hold, end_of, give_up, reason_of, request_of
+from coord._features.hold import Hold, end_of, give_up, reason_of, release_to, request_of
 from coord._features.leadership import encode
 from coord._features.lock import ELECTION, Acquisition, Lock, gate_notice
+from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair
@@ -150,6 +153,9 @@ class _CommandLock(Lock):
     """A lock whose holds another process uses. It may also be the lock of an election."""
 
     def __init__(self, caller: Caller, kind: str, name: str, value: Any, **options: Any) -> None:
+        self.repeats = kind == REPEATED_ELECTION
+        if self.repeats:
+            kind = "election"
         if kind not in ("lock", "election"):
             raise ConfigurationError(f"kind must be 'lock' or 'election', got {kind!r}")
         if kind == "lock" and value is not None:
@@ -171,7 +177,7 @@ class _Withdrawn(Exception):
 
 
 class _CommandHold:
-    """A lock or leadership held for one command. Only `wake` may be called from outside the connection's thread."""
+    """A lock or leadership held for one command. Its methods run on the connection's thread, unless noted."""
 
     #: Set once the lock is granted.
     hold: Hold
@@ -191,6 +197,9 @@ class _CommandHold:
         self._queued = (0, 0)
         #: Whether the lock-delay is too short to cover the rest of the lease if the lock is lost.
         self.undelayed = False
+        #: The owner that an operator has chosen as the next leader.
+        self._successor: str | None = None
+        self._stop_answering: Callable[[], None] = lambda: None
         #: With `done`, this makes the object a waiter for `Acquisition`.
         self.answer: Any = None
         self._wake_read, self._wake_write = owned_socket_pair()
@@ -219,8 +228,11 @@ class _CommandHold:
         try:
             self.undelayed = request_of(self.hold).delay < self._caller.options.session_ttl * NANOSECONDS
             self.hold.on_lost(self.done)
+            if self._lock.name.startswith(ELECTION):
+                self._loop.post(self._answer_transfers)
             self._maintain()
         finally:
+            self._loop.post(self._end_answering)
             if not end_of(self.hold) or reason_of(self.hold) == REVOKED:
                 # The program may still be running, and a clean stop of this node would release the lock.
                 self._wait_for_lease_expiry()
@@ -313,6 +325,9 @@ class _CommandHold:
         while not hold.lost.is_set():
             if not self._holds.ending:
                 self._send_lease(options)
+                if self._successor is not None and not ending:
+                    ending = True
+                    self._send(ENDING, TRANSFERRED)
             elif not ending:
                 ending = True
                 self._send(ENDING, _STOPPING)
@@ -336,7 +351,10 @@ class _CommandHold:
     def _release(self) -> None:
         self.promised = 0.0
         try:
-            self.hold.release()
+            if self._successor is None:
+                self.hold.release()
+            else:
+                release_to(self.hold, self._successor)
         except NotHeld:
             return  # the lock was just lost, but the command no longer needs it
         except OutcomeUnknown as error:
@@ -353,6 +371,24 @@ class _CommandHold:
                 self._drain()
         self.promised = 0.0
         self._holds.promised()
+
+    # -- transfers, on the loop's thread
+
+    def _answer_transfers(self) -> None:
+        incumbent = Incumbent(request_of(self.hold), self._why_not_transferable, self._step_down)
+        self._stop_answering = answer_transfers(self._caller, self._loop, incumbent)
+
+    def _end_answering(self) -> None:
+        self._stop_answering()
+
+    def _why_not_transferable(self) -> str:
+        if self._successor is not None or self._holds.ending:
+            return IS_STOPPING
+        return "" if self._lock.repeats else CANNOT_CAMPAIGN
+
+    def _step_down(self, successor: str) -> None:
+        self._successor = successor
+        self.wake()
 
     # -- helpers
 

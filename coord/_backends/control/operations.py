@@ -38,6 +38,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.problems.find import status_fields
 from coord._features.settings.store import Setting, read_settings, write_settings
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
+from coord._features.transfers.listing import list_elections
 from coord._member.group_facts import GroupFacts
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
@@ -342,6 +343,12 @@ def _hold(
 def _locks(request: ControlRequest, prefix: str) -> None:
     for locks in list_locks(request.caller, prefix, _LOCKS_PER_ITEM):
         request.send(locks)
+
+
+@_operation("elections")
+def _elections(request: ControlRequest, name: str | None, timeout: float) -> None:
+    for election in list_elections(request.caller, name, timeout):
+        request.send(election)
 
 
 @_operation("revoke")

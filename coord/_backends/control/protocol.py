@@ -35,6 +35,10 @@ WAITING, HELD, LEASE, ENDING, LOST = "waiting", "held", "lease", "ending", "lost
 FRAME_BYTES_MAX = 2 << 20
 _LENGTH = struct.Struct(">I")
 CHUNK_BYTES = 1 << 16
+#: The kind of a hold whose command campaigns again after its term. Members of 0.5.0 and older refuse it.
+REPEATED_ELECTION = "repeated election"
+#: The reason that follows ENDING if an operator has transferred the election.
+TRANSFERRED = "the leadership is being transferred"
 
 
 class BadControlFrame(Exception):

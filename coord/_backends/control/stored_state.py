@@ -35,7 +35,7 @@ class StoredView:
     def lock_names(self, prefix: str) -> list[str]:
         return self.machine.locks.names(prefix)
 
-    def locks(self, names: Sequence[str]) -> list[tuple[str, LockFacts]]:
+    def locks(self, names: Sequence[str], timeout: float | None = None) -> list[tuple[str, LockFacts]]:
         return [(name, queries.lock(self, name)) for name in names]
 
     def sessions(self, timeout: float) -> list[SessionRow]:

@@ -1,11 +1,13 @@
-"""Validates and performs the actions of the dashboard, with the operations that `coord job` uses."""
+"""Validates and performs the actions of the dashboard, with the operations of the `coord` command."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
+from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX
 from coord._features.calls.caller import Caller
 from coord._features.checks import NAME_BYTES_MAX, check_name
@@ -15,10 +17,16 @@ from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
 from coord._features.jobs.listing import JobStatus, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
+from coord._features.lock import ELECTION
+from coord._features.transfers.listing import list_elections
+from coord._features.transfers.operation import transfer
 from coord.errors import CoordError, OutcomeUnknown
 
 #: An action waits this many seconds for the group, and "run" waits as long for the result.
 _SECONDS = 4.0
+_TRANSFER = "transfer"
+#: A transfer waits this many seconds for the successor, which is well below the request timeouts of web servers.
+_TRANSFER_SECONDS = 10.0
 
 Reply = dict[str, Any]
 
@@ -34,6 +42,12 @@ class Action(NamedTuple):
     duration: float | None = None
     #: Repeat a completed run.
     again: bool = False
+    #: The next leader of an election.
+    to: str | None = None
+
+    @property
+    def subject(self) -> str:
+        return "election" if self.action == _TRANSFER else "job"
 
 
 def parse_action(body: bytes) -> Action:
@@ -43,12 +57,17 @@ def parse_action(body: bytes) -> Action:
         action = Action(**{field: value for field, value in fields.items() if value is not None})
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise ValueError(
-            'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration" and "again" '
-            "may be added."
+            'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again" '
+            'and "to" may be added.'
         ) from None
-    if not isinstance(action.action, str) or action.action not in _ACTIONS:
-        raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(_ACTIONS)}.")
-    check_name(action.name, "job", NAME_BYTES_MAX)
+    if action.action not in (known := [*_ACTIONS, _TRANSFER]):
+        raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(known)}.")
+    is_transfer = action.action == _TRANSFER
+    check_name(action.name, action.subject, LOCK_NAME_BYTES_MAX - len(ELECTION) if is_transfer else NAME_BYTES_MAX)
+    if action.to is not None:
+        check_name(action.to, "candidate", OWNER_BYTES_MAX)
+        if not is_transfer:
+            raise ValueError('Only "transfer" accepts "to".')
     check_duration("duration", action.duration)
     reason = action.reason
     if (
@@ -67,6 +86,10 @@ def parse_action(body: bytes) -> Action:
 def perform(caller: Caller, action: Action, user: str) -> Reply:
     """Perform the action, and return a reply with a `message`. Blocks for a few seconds, and raises CoordError."""
     caller.await_start(_SECONDS)
+    if action.action == _TRANSFER:
+        store = CoordinatorStore(caller, timeout=_SECONDS)
+        lookup = partial(list_elections, caller, timeout=_SECONDS)
+        return {"message": transfer(store, lookup, action.name, action.to, _TRANSFER_SECONDS).describe()}
     store = CoordinatorStore(caller)
     store.deadline = store.clock() + _SECONDS
     job = list_jobs(store, action.name).get(action.name)

@@ -14,28 +14,25 @@ from typing import Any, NamedTuple
 
 from coord._client.loop import Loop
 from coord._client.proposals import Maker
-from coord._client.view import LeaderInfo, PrefixCopy
+from coord._client.view import LeaderInfo
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
-from coord._consensus.machine.values import decode_value, encode_value
+from coord._consensus.machine.values import encode_value
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.schedule_summary import declared_in
 from coord._consensus.wire.timetable import serving_key, serving_owner
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
+from coord._features.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.records import LOCK
 from coord._platform.logs import Log
 from coord._platform.threads import Task
-from coord.errors import AuthenticationError, CoordError, QuotaExceeded, UnstorableValue
+from coord.errors import AuthenticationError, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")
 
-#: Seconds before a failed request is first repeated, and the most that this delay grows to.
-_RETRY_SECONDS, _RETRY_SECONDS_MAX = 1.0, 60.0
-#: Seconds before a request is repeated after it was denied.
-_DENIED_SECONDS = 600.0
 #: The bytes of definitions in one SERVING key. Every worker receives a whole key when one definition in it changes.
 _PAGE_BYTES = 8192
 #: Bytes that a definition needs besides its text: its encoding, and its items in `declined` and `penalties`.
@@ -49,56 +46,6 @@ _LAG_SECONDS = 0.1
 #: A higher penalty is malformed. The next one might not be storable.
 _PENALTY_MAX = 2**53
 _MASK, _ODD = 2**64 - 1, 0x9E3779B97F4A7C15
-
-
-class _Backoff:
-    """When a request may next be sent."""
-
-    def __init__(self) -> None:
-        self.until, self._seconds = -math.inf, 0.0
-
-    def failed(self, error: CoordError, now: float) -> None:
-        self._seconds = min(max(2 * self._seconds, _RETRY_SECONDS), _RETRY_SECONDS_MAX)
-        self.until = now + (_DENIED_SECONDS if isinstance(error, AuthenticationError) else self._seconds)
-
-
-class Followed:
-    """A local copy of the keys under one prefix. It is empty while it loads, or if the subscription is refused."""
-
-    def __init__(self, caller: Caller, loop: Loop, prefix: str, changed: Task, loss: str) -> None:
-        """Create the copy without subscribing. `loss` describes the consequence of a missing permission."""
-        self._caller, self._loop, self._prefix, self._changed, self._loss = caller, loop, prefix, changed, loss
-        self._copy: PrefixCopy | None = None
-        self._backoff = _Backoff()
-        self._is_open = False
-
-    def subscribe(self) -> None:
-        """Subscribe, unless the subscription exists or has failed recently."""
-        if not self._is_open and self._loop.clock() >= self._backoff.until:
-            if self._copy is not None:
-                self._copy.close()
-            self._is_open, self._copy = True, None
-            self._copy = self._caller.view.follow(self._prefix, self._on_change, self._on_end)
-            self._changed()
-
-    def get(self, key: str) -> KeyRecord | None:
-        store = self._copy.store if self._is_open and self._copy is not None else None
-        return None if store is None else store.get(key)
-
-    def items(self) -> list[tuple[str, KeyRecord]]:
-        store = self._copy.store if self._is_open and self._copy is not None else None
-        return [] if store is None else store.range(self._prefix)[1]
-
-    def _on_change(self) -> None:
-        self._backoff = _Backoff()
-        self._changed()
-
-    def _on_end(self, error: CoordError) -> None:
-        self._is_open = False
-        self._backoff.failed(error, self._loop.clock())
-        if isinstance(error, AuthenticationError):
-            _log.warning("%s, because %s may not read %s: %s", self._loss, self._loop.name, self._prefix, error)
-        self._changed()
 
 
 class HeldLocks:
@@ -134,8 +81,8 @@ class HeldLocks:
             was_held = True
 
         def on_refusal(error: CoordError) -> None:
-            self._refused_until = self._loop.clock() + _DENIED_SECONDS
-            self._loop.post(partial(end, _RETRY_SECONDS))
+            self._refused_until = self._loop.clock() + DENIED_SECONDS
+            self._loop.post(partial(end, RETRY_SECONDS))
 
         close = self._closers[name] = self._caller.view.observe(LOCK + name, on_change, on_refusal)
         return True
@@ -143,14 +90,6 @@ class HeldLocks:
     def forget(self, name: str) -> None:
         if (close := self._closers.pop(name, None)) is not None:
             close()
-
-
-def value_of(record: KeyRecord | None) -> object:
-    """Return the value of a followed key, or None if it is absent or malformed. Any writer can put values there."""
-    try:
-        return None if record is None else decode_value(record.value)
-    except UnstorableValue:
-        return None
 
 
 class Announcer:
@@ -175,7 +114,7 @@ class Announcer:
         self._values: dict[int, list[Any]] = {}
         self._written: dict[int, list[Any] | None] = {}
         self._session = 0
-        self._backoff = _Backoff()
+        self._backoff = Backoff()
         self._is_stale = self._in_flight = self._has_warned = self._is_denied = False
 
     @property
@@ -231,7 +170,7 @@ class Announcer:
             except CoordError as error:
                 self._on_error(error, number)
                 return
-            self._written[number], self._backoff = value, _Backoff()
+            self._written[number], self._backoff = value, Backoff()
             if value is None:
                 del self._written[number]
             loop.post(self._settled if self.is_settled else self.update)

@@ -21,13 +21,14 @@ from coord._client.loop import Loop
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.followed import Followed, value_of
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import Finding, ScheduleCheck, Step
 from coord._features.jobs.crowding import has_room, longest_wait
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import parse
-from coord._features.jobs.presence import Announcer, Differences, Followed, HeldLocks, Roster, value_of
+from coord._features.jobs.presence import Announcer, Differences, HeldLocks, Roster
 from coord._features.jobs.records import RETRY_DELAYS
 from coord._features.jobs.rules import Trigger
 from coord._features.jobs.startup_log import StartupLog

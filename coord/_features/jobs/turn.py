@@ -14,10 +14,11 @@ from typing import NamedTuple
 from coord._client.loop import Loop
 from coord._consensus.wire.job_pause import pause_path, read_pause
 from coord._consensus.wire.timetable import period_key
+from coord._features.followed import Followed, value_of
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
-from coord._features.jobs.presence import Followed, Roster, value_of
+from coord._features.jobs.presence import Roster
 from coord._features.jobs.records import retry_path
 from coord._features.jobs.rules import Trigger
 from coord._platform.gunicorn import admits_run, is_due_for_recycling

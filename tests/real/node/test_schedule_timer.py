@@ -10,8 +10,8 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
+from coord._features.followed import value_of
 from coord._features.jobs.definition import DECLARED
-from coord._features.jobs.presence import value_of
 from coord._features.jobs.timer import TIMER
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -14,7 +14,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import check_name, check_number
-from coord._features.election import check_stopping
+from coord._features.election import check_stopping, warn_if_abort_is_late
 from coord._features.lock import check_delay
 from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings
@@ -56,6 +56,8 @@ class Shards:
         stop_timeout, lock_delay = check_stopping(stop_timeout, on_stuck), check_delay(lock_delay)
         self._settings = ShardSettings(self.name, _check_layout(count, prefix), stop_timeout, on_stuck, lock_delay)
         self._caller = caller_of(coordinator)
+        if on_stuck == "abort":
+            warn_if_abort_is_late(self._caller, f"Shard set {self.name!r}", stop_timeout, lock_delay)
         self._function: Callable[[Shard], object] | None = None
         self._worker: Worker | None = None
         self._closed = False

@@ -16,7 +16,7 @@ from coord._features.candidate import RESIGNED, Candidate, check_may_work
 from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import request_of
-from coord._features.leadership import Leadership
+from coord._features.leadership import Leadership, is_clean_exit
 from coord._features.work import Work, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
@@ -81,6 +81,7 @@ class WorkerCandidate(Candidate):
     """A candidate that a worker controls from the loop's thread. It is not listed in `ELECTIONS`."""
 
     _log_level = logging.DEBUG  # a worker may have hundreds
+    _answers_transfers = False
 
     def __init__(
         self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None
@@ -174,7 +175,7 @@ class ItemCandidate(WorkerCandidate):
         assert isinstance(shard, Shard)
 
         def report(error: BaseException) -> None:
-            if shard.held() or not isinstance(error, LeadershipLost):
+            if not is_clean_exit(error, shard) and (shard.held() or not isinstance(error, LeadershipLost)):
                 loop.engine.counters.hook_failed()
                 _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
 
@@ -187,7 +188,8 @@ class ItemCandidate(WorkerCandidate):
         except BaseException as error:
             ran = loop.clock() - started
             delay = _delay_after(ran, delay)
-            record_failure(self._caller, loop, work, shard, error, ran=ran, retry=delay, item=str(self._item))
+            if not is_clean_exit(error, shard):
+                record_failure(self._caller, loop, work, shard, error, ran=ran, retry=delay, item=str(self._item))
         else:
             delay = _delay_after(loop.clock() - started, delay)
         finally:

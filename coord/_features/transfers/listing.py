@@ -1,0 +1,51 @@
+"""Lists the leaders and candidates of the application's elections."""
+
+from __future__ import annotations
+
+import re
+from typing import TypedDict
+
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.wire.owner_names import shown
+from coord._consensus.wire.shard_layout import PLANNER
+from coord._features.calls.caller import Caller
+from coord._features.lock import ELECTION
+
+
+class CandidateRow(TypedDict):
+    owner: str
+    request: int
+
+
+class LeaderRow(TypedDict):
+    owner: str
+    token: int
+    held_s: float
+
+
+class ElectionRow(TypedDict):
+    name: str
+    leader: LeaderRow | None
+    #: The waiting candidates, in the order in which they would be elected.
+    candidates: list[CandidateRow]
+
+
+def list_elections(caller: Caller, name: str | None, timeout: float) -> list[ElectionRow]:
+    """Return the election `name`, or all elections, omitting those of shard sets. Blocks, and raises CoordError."""
+    locks = caller.view.lock_names(ELECTION) if name is None else [ELECTION + name]
+    rows = []
+    for lock, facts in caller.view.locks([lock for lock in locks if not lock.startswith(ELECTION + PLANNER)], timeout):
+        leader = None
+        for hold in facts.holders:
+            seconds = max(0, facts.time - hold.granted_at) / NANOSECONDS
+            leader = LeaderRow(owner=hold.owner, token=hold.token, held_s=seconds)
+        candidates = [CandidateRow(owner=one.owner, request=one.request) for one in facts.queue]
+        if facts.permits:
+            rows.append(ElectionRow(name=lock.removeprefix(ELECTION), leader=leader, candidates=candidates))
+    return rows
+
+
+def host_of(owner: str) -> str:
+    """Return the host of a session's owner. A worker is named HOST-PID, and a member has the name of its host."""
+    name = shown(owner)
+    return name if name == owner else re.sub(r"-[0-9]+$", "", name)

@@ -1,0 +1,117 @@
+"""Answers the transfer requests for the elections that a process leads. All code runs on the loop's thread."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from coord._client.lock_request import LockRequest
+from coord._client.loop import Loop
+from coord._consensus.machine import commands, replies
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.values import encode_value
+from coord._features.calls.caller import Caller, CallerVar
+from coord._features.followed import Followed, value_of
+from coord._features.lock import ELECTION
+from coord._features.transfers.record import ACCEPTED, REFUSED, REPLACED, REQUESTED, TRANSFERS, Transfer, transfer_in
+from coord.errors import CoordError
+
+#: Why a leader refuses.
+CANNOT_CAMPAIGN = "it would not campaign again, as in lead() or with --once. Stop that process instead"
+IS_STOPPING = "it is already stepping down. Wait until its work has ended"
+
+_RETRY_SECONDS = 1.0
+
+
+class Incumbent(NamedTuple):
+    """A leader in this process."""
+
+    request: LockRequest
+    #: Returns why the leader cannot step down now, or "".
+    refusal: Callable[[], str]
+    #: Stops the work, and then releases the lock to the given owner. It must not block.
+    step_down: Callable[[str], None]
+
+
+def answer_transfers(caller: Caller, loop: Loop, incumbent: Incumbent) -> Callable[[], None]:
+    """Answer the requests for this term, until the returned function is called."""
+    if loop.engine.failure is not None:
+        return lambda: None
+    responders = _RESPONDERS.get(caller)
+    if loop not in responders:
+        responders[loop] = _Responder(caller, loop)
+    responder = responders[loop]
+    name = incumbent.request.name
+    responder.incumbents[name] = incumbent
+    responder.check_soon()
+
+    def end() -> None:
+        if responder.incumbents.get(name) is incumbent:
+            del responder.incumbents[name]
+            if not responder.incumbents:
+                responders.pop(loop).requests.close()
+
+    return end
+
+
+class _Responder:
+    """Shares one subscription among all leaders of a coordinator, because a client's watches are limited."""
+
+    def __init__(self, caller: Caller, loop: Loop) -> None:
+        self._caller = caller
+        self._loop = loop
+        #: By lock name.
+        self.incumbents: dict[str, Incumbent] = {}
+        # A missing permission is reported to the operator instead, because most programs are never transferred.
+        self.requests = Followed(caller, loop, TRANSFERS, self.check_soon, loss="")
+        #: The keys whose answer is in flight, or waits for a retry.
+        self._answering: set[str] = set()
+
+    def check_soon(self) -> None:
+        self._loop.post(self._check)
+
+    def _check(self) -> None:
+        if not self.incumbents or self._loop.engine.failure is not None:
+            return
+        self.requests.stay_subscribed()
+        for key, record in self.requests.items():
+            election, _, token = key.removeprefix(TRANSFERS).rpartition("/")
+            incumbent = self.incumbents.get(ELECTION + election)
+            transfer = transfer_in(value_of(record))
+            if incumbent is None or transfer is None or not token.isdecimal() or key in self._answering:
+                continue
+            if answer := self._answer_to(transfer, int(token), incumbent):
+                self._write(key, record.revision, answer, incumbent)
+
+    def _answer_to(self, transfer: Transfer, token: int, incumbent: Incumbent) -> Transfer | None:
+        if token == incumbent.request.token and transfer.state == REQUESTED:
+            reason = incumbent.refusal()
+            return transfer._replace(state=REFUSED if reason else ACCEPTED, reason=reason)
+        if token < incumbent.request.token and transfer.state in (REQUESTED, ACCEPTED):
+            return transfer._replace(state=REPLACED, owner=self._caller.owner, request=incumbent.request.id)
+        return None
+
+    def _write(self, key: str, revision: int, answer: Transfer, incumbent: Incumbent) -> None:
+        def check_again() -> None:
+            self._answering.discard(key)
+            self.check_soon()
+
+        def done(reply: Any) -> None:
+            if isinstance(reply, CoordError) or reply[0] != replies.OK:
+                self._loop.later(_RETRY_SECONDS, check_again)
+                return
+            if answer.state == ACCEPTED:
+                incumbent.step_down(answer.owner)
+            check_again()
+
+        self._answering.add(key)
+        arguments = (key, encode_value(answer._asdict()), False, answer.ttl * NANOSECONDS, revision)
+        try:
+            if not self._loop.engine.submit(commands.put, arguments, done):
+                self._loop.later(_RETRY_SECONDS, check_again)
+        except CoordError as error:
+            done(error)
+
+
+#: By loop, because a term of the previous run may end after a restart.
+_RESPONDERS: CallerVar[dict[Loop, _Responder]] = CallerVar(dict, per_run=True)

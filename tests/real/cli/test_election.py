@@ -1,0 +1,219 @@
+"""`coord election ls` and `coord election transfer`, on every deployment."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack
+
+import pytest
+
+import coord
+import coord.aio
+from cli.deployments import DEPLOYMENTS, Group, Servers
+from cli.harness import error_line, output, parsed
+from coord._platform import logs
+from support.node_group import STEADY
+from support.releases import PREVIOUS, unpack
+from support.waiting import MAX_WAIT, until
+
+embedded = pytest.mark.parametrize("group", ["embedded"], indirect=True)
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with Servers() as servers:
+        yield servers
+
+
+@pytest.fixture(params=DEPLOYMENTS)
+def group(request, servers):
+    with ExitStack() as stack:
+        yield Group(request.param, servers, stack)
+
+
+def await_candidates(group, count):
+    def listed():
+        rows = parsed("election", "ls", *group.flags)
+        return rows and rows[0]["leader"] and len(rows[0]["candidates"]) == count - 1 and rows[0]
+
+    return until(listed, f"{count} candidates", interval=0.1)
+
+
+def campaign(worker, hook=lambda: None, **options):
+    election = worker.election("job", **options)
+    election.on_elected(hook)
+    election.volunteer()
+    return election
+
+
+def transfer(group, *flags):
+    return parsed("election", "transfer", "job", *flags, *group.flags)
+
+
+def failure(group, code, *flags):
+    return error_line(code, "election", "transfer", "job", *flags, *group.flags)
+
+
+def test_hooks_hand_over_in_order_and_stay_candidates(group, caplog):
+    events = []
+    assert "has no leader" in failure(group, 1)
+    for count, name in enumerate(["x-1", "x-2", "y-1"], 1):
+
+        def hook(leadership, name=name):
+            events.append(f"+{name}")
+            leadership.stopping.wait()
+            events.append(f"-{name}")
+            sys.exit()
+
+        campaign(group.connect(name, registry=None), hook, priority=-count, lock_delay=60)
+        await_candidates(group, count)
+    assert "x-2, y-1" in output("election", "ls", *group.flags)
+    assert "Its candidates are x-2, y-1. Nothing" in failure(group, 1, "--to", "z")
+    assert not transfer(group, "--to", "x")["transferred"]
+    for flags, leader in ((), "y-1"), (("--to", "x-2"), "x-2"), (("--to", "y"), "y-1"):
+        assert transfer(group, *flags)["leader"] == await_candidates(group, 3)["leader"] == leader
+        until(lambda leader=leader: events[-1] == f"+{leader}")
+    assert events == ["+x-1", "-x-1", "+y-1", "-y-1", "+x-2", "-x-2", "+y-1"]
+    logs.flush(MAX_WAIT)
+    assert not [one for one in caplog.records if one.name == "coord.locks" and one.levelno >= logging.WARNING]
+    assert not group.here.config.keys("coord/failures/", linearizable=True)
+
+
+def test_a_program_is_stopped_and_started_again(group):
+    program = group.start("run-if-leader --election job -- sleep 600")
+    first = await_candidates(group, 1)
+    assert "no candidate besides" in failure(group, 1)
+    campaign(group.connect("first", registry=None))
+    await_candidates(group, 2)
+    campaign(group.here)
+    await_candidates(group, 3)
+    assert transfer(group, "--to", "web")["leader"] == "web"
+    await_candidates(group, 3)
+    assert transfer(group, "--to", first["leader"])["leader"] == first["leader"]
+    assert program.process.poll() is None
+
+
+@embedded
+def test_a_leader_that_would_not_campaign_again_refuses(group):
+    with group.here.election("job").lead() as leadership:
+        group.start("run-if-leader --once --election job -- sleep 600")
+        await_candidates(group, 2)
+        assert "web, refused the transfer" in failure(group, 1)
+        assert not leadership.stopping.is_set()
+    campaign(group.here)
+    await_candidates(group, 2)
+    assert "a, refused the transfer" in failure(group, 1)
+
+
+@embedded
+@pytest.mark.parametrize("style", ["hook", "run", "run that returns", "sync run"])
+def test_other_kinds_of_work_lead_again(group, style):
+    terms = []
+
+    async def work(leadership):
+        terms.append(leadership)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            if style != "run that returns":
+                raise
+
+    def operate():
+        until(lambda: terms)
+        campaign(group.here)
+        for leader in "web", "other":
+            await_candidates(group, 2)
+            assert transfer(group)["leader"] == leader
+        until(lambda: len(terms) == 2)
+
+    async def main():
+        async with coord.aio.connect(
+            group.address, group=group.name, name="other", options=STEADY, registry=None
+        ) as here:
+            election = here.election("job")
+            if style == "hook":
+                election.on_elected(work)
+                running = asyncio.sleep(0, election.volunteer())
+            elif style == "sync run":
+                running = asyncio.to_thread(election.sync.run, lambda term: terms.append(term) or term.stopping.wait())
+            else:
+                running = election.run(work)
+            task = asyncio.create_task(running)
+            await asyncio.to_thread(operate)
+            await election.close()
+            await task
+
+    asyncio.run(main())
+
+
+@embedded
+@pytest.mark.parametrize("style", ["hook", "leader_only"])
+def test_work_that_does_not_stop_keeps_the_lock(group, style):
+    started = threading.Event()
+    may_end = threading.Event()
+    stuck = []
+
+    def work():
+        started.set()
+        may_end.wait(MAX_WAIT)
+
+    old = campaign(group.here, work if style == "hook" else lambda: None, stop_timeout=0.1, on_stuck=stuck.append)
+    until(lambda: old.is_leader)
+    thread = threading.Thread(target=group.here.leader_only("job")(work) if style == "leader_only" else None)
+    thread.start()
+    try:
+        assert started.wait(MAX_WAIT)
+        new = campaign(group.connect("other", registry=None))
+        await_candidates(group, 2)
+        until(lambda: "web has not stopped yet" in failure(group, 5, "--timeout", "0.5"))
+        assert "Nothing was changed" in failure(group, 1)
+        until(lambda: stuck)
+        assert not new.is_leader
+    finally:
+        may_end.set()
+        thread.join()
+    until(lambda: new.is_leader)
+
+
+def test_a_vanished_candidate_is_reported_with_the_actual_leader(group):
+    others = []
+    campaign(group.here).on_revoked(lambda: others[0].close())
+    await_candidates(group, 1)
+    others += [campaign(group.connect(name, registry=None)) for name in ("gone", "third")]
+    await_candidates(group, 3)
+    assert "led by third, not by the chosen candidate gone" in failure(group, 1, "--to", "gone")
+
+
+OLD_LEADER = """
+import sys, coord
+with coord.connect(sys.argv[1], group=sys.argv[2], name="old", timeout=60) as here:
+    here.election("job").volunteer()
+    sys.stdin.read()
+"""
+
+
+@embedded
+def test_a_leader_of_the_previous_release_times_out(group, tmp_path_factory):
+    release = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
+    command = [sys.executable, "-c", OLD_LEADER, group.address, group.name]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=release):
+        await_candidates(group, 1)
+        election = campaign(group.here)
+        await_candidates(group, 2)
+        assert "old, did not respond in time" in failure(group, 5, "--timeout", "0.3")
+    until(lambda: election.is_leader)
+
+
+def test_an_ended_session_is_not_logged_as_an_outage(group, caplog):
+    worker = group.connect("victim", coord.Options(), registry=None)
+    worker.config["k"] = 1
+    session = worker.session.id
+    output("session", "end", "victim", *group.flags)
+    until(lambda: worker.session.id != session and worker.session.state == "VALID", "a new session")
+    logs.flush(MAX_WAIT)
+    assert caplog.text.count("victim: an operator has ended its session") == 1
+    assert "victim: cannot use" not in caplog.text

@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import math
 import weakref
+from functools import partial
 
 from coord._client.loop import Loop
 from coord._client.outage import kind_of
 from coord._client.view import GroupView
+from coord._consensus.machine.records import KeyRecord
+from coord._consensus.machine.sessions import ending_key
+from coord._platform.logs import Log
+
+_log = Log("coord.session")
 
 #: Seconds for which the group may be unavailable without a warning. An election or a takeover is shorter.
 OUTAGE_SECONDS = 4.0
@@ -23,6 +29,9 @@ class OutageMonitor:
         self._view = weakref.ref(view)  # the loop must not keep a dropped coordinator alive
         self._tolerated = _STARTUP_SECONDS
         self._cause = ""
+        #: The last session that an operator has ended. The group ignores its renewals, which looks like an outage.
+        self._ended_session: int | None = None
+        self._is_peeking = False
         #: Counted from the first check that fails, so that a pause of this process does not look like an outage.
         self._since = math.inf
 
@@ -39,6 +48,12 @@ class OutageMonitor:
             self._since = math.inf
             own.outage.end(loop.name)
             return
+        if own.lease.session == self._ended_session and view.is_ready():
+            self._since = math.inf
+            return
+        if own.is_open and view.is_ready() and not self._is_peeking:
+            self._is_peeking = True
+            view.peek([ending_key(own.lease.session)], partial(self._on_ending_key, own.lease.session))
         self._since = min(self._since, now)
         missed_beat = "the application has missed session.beat(), or its health check fails"
         cause = missed_beat if now >= own.beat_by else view.why_no_answer()
@@ -47,3 +62,12 @@ class OutageMonitor:
         self._cause = cause
         if (is_stable or not own.outage.has_started) and now - self._since >= self._tolerated:
             own.outage.report(loop.name, cause)
+
+    def _on_ending_key(self, session: int, records: dict[str, KeyRecord | None]) -> None:
+        self._is_peeking = False
+        if any(records.values()):
+            self._ended_session = session
+            _log.warning(
+                "%s: an operator has ended its session. It loses its locks and leaderships, and then opens a new one.",
+                self._loop.name,
+            )

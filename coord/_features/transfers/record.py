@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from coord._consensus.machine.commands import OWNER_BYTES_MAX
+from coord._consensus.machine.commands import OWNER_BYTES_MAX, is_text
 
 #: Followed by "NAME/TOKEN".
 TRANSFERS = "coord/transfers/"
@@ -52,6 +52,6 @@ def transfer_in(value: object) -> Transfer | None:
     """Return the transfer in a key's value, or None if it is malformed. Any writer can create keys under the prefix."""
     match value:
         case {"state": str(state), "owner": str(owner), "request": int(request), "seconds": int(seconds), **rest}:
-            if 0 <= seconds <= WAIT_SECONDS_MAX and len(owner.encode()) <= OWNER_BYTES_MAX:
+            if 0 <= seconds <= WAIT_SECONDS_MAX and is_text(owner, OWNER_BYTES_MAX):
                 return Transfer(state, owner, request, seconds, str(rest.get("reason", "")))
     return None

@@ -13,7 +13,7 @@ import pytest
 
 import coord
 import coord.aio
-from cli.deployments import DEPLOYMENTS, Group, Servers
+from cli.deployments import DEPLOYMENTS, STORES, Group, Servers
 from cli.harness import error_line, output, parsed
 from coord._platform import logs
 from support.node_group import STEADY
@@ -208,6 +208,7 @@ def test_a_leader_of_the_previous_release_times_out(group, tmp_path_factory):
     until(lambda: election.is_leader)
 
 
+@pytest.mark.parametrize("group", ["embedded", *STORES], indirect=True)
 def test_an_ended_session_is_not_logged_as_an_outage(group, caplog):
     worker = group.connect("victim", coord.Options(), registry=None)
     worker.config["k"] = 1
@@ -215,5 +216,6 @@ def test_an_ended_session_is_not_logged_as_an_outage(group, caplog):
     output("session", "end", "victim", *group.flags)
     until(lambda: worker.session.id != session and worker.session.state == "VALID", "a new session")
     logs.flush(MAX_WAIT)
-    assert caplog.text.count("victim: an operator has ended its session") == 1
+    # On etcd, the worker learns at once that its session is gone, but not why.
+    assert ("victim: an operator has ended its session" in caplog.text) == (group.deployment != "etcd")
     assert "victim: cannot use" not in caplog.text

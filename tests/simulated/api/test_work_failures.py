@@ -166,3 +166,31 @@ def test_a_refused_record_is_logged_once_and_the_hook_is_retried(group, monkeypa
     group.run(30)
     logs.flush(60)
     assert election.failures > 1 and caplog.text.count("was not recorded") == 1
+
+
+def test_the_count_starts_again_after_a_recovery(group):
+    group.leader()
+    for _ in range(2):
+        election = group["a"].election("job")
+        election.on_elected(lambda: 1 / 0)
+        election.volunteer()
+        group.run(15)
+        election.close()
+        group.run(100)
+        assert [(row["failures"], row["failing"]) for row in rows(group["a"])] == [(2, False)]
+
+
+@pytest.mark.parametrize("kind", ["election", "shard"])
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_sys_exit_is_a_failure_only_before_stopping_is_set(group, kind, is_stopping):
+    calls = []
+
+    def work(leadership):
+        calls.append(leadership)
+        if is_stopping:
+            leadership.stopping.set()
+        raise SystemExit
+
+    (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
+    group.run(30)
+    assert calls and bool(rows(group["a"])) != is_stopping

@@ -1,0 +1,155 @@
+"""Transfers of an election that race with kills, pauses and other transfers, in virtual time."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+
+import coord
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.leadership import calls_of
+from coord._features.transfers.listing import list_elections
+from coord._features.transfers.operation import NoAnswer, transfer
+from coord._features.transfers.record import REQUESTED, TRANSFERS, Transfer, transfer_key
+from coord._platform import logs
+from coord.testing import Group
+from support.slow import slow
+from support.waiting import MAX_WAIT
+
+
+class Race:
+    """Each member has a candidate, whose work takes a random time to stop."""
+
+    def __init__(self, group, seed):
+        self.group = group
+        self.random = random.Random(seed)
+        self.working = {}
+        self.terms = []
+        self.overlaps = []
+        for name in group.names:
+            self.campaign(name)
+            group.run(1)
+            group.wait_until(lambda: self.working)
+
+    def campaign(self, name):
+        election = self.group[name].election("job")
+
+        @election.on_elected
+        def start(leadership):
+            self.overlaps += self.working.values()
+            self.working[leadership] = name
+            self.terms.append(name)
+            calls_of(leadership).add("work")
+
+        @election.on_revoked
+        def stop(leadership, reason):
+            def end():
+                self.working.pop(leadership, None)
+                calls_of(leadership).clear()
+
+            self.group.after(self.random.choice([0.001, 0.3, 2]), end)
+
+        election.volunteer()
+
+    def kill(self, name):
+        if len(self.group.running) == len(self.group.names):
+            self.group.kill(name)
+            self.working = {term: owner for term, owner in self.working.items() if owner != name}
+
+    def transfer(self, through, to, seconds=40, meanwhile=()):
+        caller = caller_of(self.group[through])
+        store = CoordinatorStore(caller)
+        pending = list(meanwhile)
+        store.sleep = lambda seconds: pending.pop()() if pending else self.group.run(seconds)
+        return transfer(store, partial(list_elections, caller, timeout=10), "job", to, seconds)
+
+
+@pytest.fixture
+def race():
+    with Group(virtual=True) as group:
+        yield Race(group, 0)
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2, *slow(*range(3, 60))])
+def test_work_never_overlaps(seed):
+    with Group(virtual=True, seed=seed, delay=0.01) as group:
+        race = Race(group, seed)
+        choice = race.random.choice
+        successes = []
+
+        def attempt(through, *meanwhile):
+            to = choice([None, *group.names])
+            earlier = len(race.terms)
+            try:
+                handover = race.transfer(through, to, choice([0.02, 40, 40]), meanwhile)
+            except coord.CoordError:
+                return
+            assert to in (None, handover.leader)
+            if handover.transferred:
+                assert handover.leader in race.terms[earlier:]
+                successes.append(handover)
+
+        for _ in range(12):
+            operator, rival, victim = race.random.sample(group.names, 3)
+            if choice([True, False, False]):
+                group.after(race.random.uniform(0, choice([0.2, 2])), race.kill, victim)
+            attempt(operator, partial(attempt, rival), partial(group.run, choice([0, 0.05, 0.3])))
+            group.run(2)
+            if len(group.running) < 3:
+                group.restart(victim)
+                race.campaign(victim)
+            group.wait_until(lambda: race.working, 60)
+        assert successes and not race.overlaps
+        group.wait_until(lambda: not group["a"].config.keys(TRANSFERS), 60)
+        assert len(list_elections(caller_of(group["a"]), "job", 10)[0]["candidates"]) == 2
+
+
+def test_a_withdrawn_request_does_not_affect_a_leader_that_wakes_up(race):
+    race.group.pause("a")
+    with pytest.raises(NoAnswer):
+        race.transfer("b", "c", 0.5)
+    race.group.resume("a")
+    race.group.run(30)
+    assert race.terms == ["a"]
+
+
+def test_old_and_malformed_requests_are_ignored(race):
+    (first_token,) = [term.token for term in race.working]
+    race.transfer("a", "b")
+    race.group.run(1)
+    race.transfer("a", "a")
+    (current,) = race.working
+    config = race.group["a"].config
+    request = Transfer(REQUESTED, "c", 0, 10)._asdict()
+    config[transfer_key("job", first_token)] = request
+    config[transfer_key("job", "x")] = request
+    for value in None, [], request | {"seconds": 2**62}, request | {"owner": "c" * 5000}, request | {"owner": ""}:
+        config[transfer_key("job", current.token)] = value
+        race.group.run(5)
+    assert race.terms == ["a", "b", "a"] and current.held()
+
+
+def test_a_dead_successor_is_no_success(race):
+    race.kill("c")
+    with pytest.raises(coord.CoordError, match="led by b, not by the chosen candidate c"):
+        race.transfer("a", "c", 60)
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ({}, "stop_timeout=5."),
+        ({"stop_timeout": 5}, ""),
+        ({"lock_delay": 30}, ""),
+        ({"stop_timeout": 5, "ttl": 4}, "stop_timeout=2."),
+        ({"stop_timeout": 0, "lock_delay": 0}, "stop_timeout=5 and lock_delay=10."),
+    ],
+)
+def test_an_abort_that_may_come_too_late_names_a_safe_timeout(caplog, options, advice):
+    node = coord.Node(registry=None)
+    node.election(str(options), on_stuck="abort", **options)
+    logs.flush(MAX_WAIT)
+    assert caplog.text.partition("Pass ")[2].strip() == advice

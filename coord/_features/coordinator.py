@@ -610,8 +610,9 @@ class Coordinator:
             value of up to 4096 bytes.
         priority: candidates with a higher priority are elected first, but never preempt the current leader.
         stop_timeout: how many seconds the leader's work has to stop after `leadership.stopping` is set.
-        on_stuck: what to do if the work is still running `stop_timeout` seconds after leadership was lost: "log" an
-            error, "abort" the process, or call the given function.
+        on_stuck: what to do if the work is still running `stop_timeout` seconds after leadership was lost or
+            transferred: "log" an error, "abort" the process, or call the given function. With "abort", a warning is
+            logged unless `stop_timeout` is at least a second shorter than `lock_delay`.
         lock_delay, ttl: as for `lock`. A leader that does not call `leadership.renew()` within `ttl` seconds loses
             leadership and campaigns again.
         """

@@ -105,6 +105,20 @@ BUSY = "lock 'mail' was not granted in time: held by 'web' (token <token>, for *
 ENDS = "the session of web will end within 60 s; it holds billing, mail"
 
 TABLE = {
+    "settings": Scenario(
+        [
+            Row("export ls/b", '{..."ls/b": ""...}'),
+            fails("import absent.json", 2, "Cannot import 'absent.json': *"),
+        ],
+        write_keys,
+    ),
+    "elections": Scenario(
+        [
+            Row("election ls", "ELECTION LEADER FOR TOKEN CANDIDATES\nbeat web * s <token> -", eventually=True),
+            Row("election transfer beat --to web", "web already leads election 'beat'."),
+        ],
+        fail_and_lead,
+    ),
     "keys": Scenario(
         [
             Row("put k hello --if-revision 0", "<first>"),

@@ -34,6 +34,11 @@ VOTERS = (3, 5, 7)
 #: A generated name has at most 63 characters, so that it is not a long name (see `is_long`).
 _HOST_NAME_MAX, _SUFFIX_BYTES = 54, 4
 
+TWO_HOSTS_RISK = "Two hosts are worse than one: a majority needs both, so stopping either host stops the other too."
+TWO_HOSTS_REMEDY = (
+    "Run `coord node` as a witness on a third machine, or store the group in PostgreSQL. See docs/guides/daemon.md."
+)
+
 
 @dataclass(frozen=True, kw_only=True)
 class MemberConfig:
@@ -303,6 +308,9 @@ def warn_about_container(name: str, directory: str) -> None:
 
 def warn_about_even_size(name: str, members: int) -> None:
     """Warn that a group is about to be bootstrapped with an even number of members."""
+    if members == 2:
+        _log.warning("%s: this group has 2 members. %s %s", name, TWO_HOSTS_RISK, TWO_HOSTS_REMEDY)
+        return
     _log.warning(
         "%s: a group of %d members tolerates no more failures than a group of %d. Use an odd number.",
         *(name, members, members - 1),

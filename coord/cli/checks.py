@@ -21,7 +21,7 @@ from typing import Any
 import msgpack
 
 from coord._backends.dns_seeds import DnsSeeds
-from coord._backends.member_config import ALONE, generate_name
+from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RISK, generate_name
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
 from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
@@ -519,7 +519,11 @@ def check_voters(setup: MemberSetup) -> Finding:
     found = f"{count} voter{'s' * (count != 1)}; a write needs {majority(count)}"
     if count < wanted:
         why = f"voters={wanted} requires that many running replicas. With DNS seeds, DNS must list all of them."
+        if count == 2:
+            return Finding("voters", WARNING, found, f"{TWO_HOSTS_RISK} {why}", "Start a third replica.")
         return Finding("voters", WARNING, found, why, "Start more replicas, unless this size is intended.")
+    if count == 2:
+        return Finding("voters", WARNING, found, TWO_HOSTS_RISK, TWO_HOSTS_REMEDY)
     why = "An odd number of voters is best: 4 voters tolerate no more failures than 3, and have more ways to fail."
     if count % 2:
         return Finding("voters", PASSED, found, why)

@@ -17,6 +17,7 @@ from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, job_row
 from coord._features.jobs.records import timestamp
+from coord._features.local_leader import LocalHost, why_not_elected
 from coord._features.problems.find import find_problems, problem_fields, why_outdated
 from coord._member.group_facts import GroupFacts
 from coord._member.member_problems import cannot_commit, why_no_commit
@@ -45,9 +46,10 @@ class Health(ABC):
 
     _backend = "members"
 
-    def __init__(self, caller: Caller, group: str) -> None:
+    def __init__(self, caller: Caller, group: str, host: Callable[[], LocalHost]) -> None:
         self._caller = caller
         self._group = group
+        self._host = host
         #: The cached report and its creation time.
         self._report: dict[str, Any] = {}
         self._reported_at = float("-inf")
@@ -75,6 +77,13 @@ class Health(ABC):
     def leads(self) -> str:
         """Check that this coordinator's member is the group's leader."""
         return self._check_on_loop(self._why_not_leader)
+
+    def _elected(self, election: str) -> str:
+        """Check that a process of this host leads `election`."""
+        try:
+            return why_not_elected(self._caller, self._started(), self._host(), election, PROBE_SECONDS)
+        except CoordError as error:
+            return str(error)
 
     def report(self) -> str:
         """Return the data for the status page as JSON.
@@ -191,14 +200,16 @@ class MemberHealth(Health):
 class ClientHealth(Health):
     """The health checks of a client. With `coord.open`, `leads` passes if the host's shared member is the leader."""
 
-    def __init__(self, caller: Caller, group: str, view: Callable[[], RemoteView], member: Callable[[], str]) -> None:
+    def __init__(
+        self, caller: Caller, group: str, view: Callable[[], RemoteView], host: Callable[[], LocalHost]
+    ) -> None:
         """Create the health checks.
 
-        `view` is a function that returns the running client's view. `member` is a function that returns the name of
-        this host's member, or "" if there is none.
+        `view` is a function that returns the running client's view. `host` is a function too, because the name of this
+        host's member may be chosen at the start.
         """
-        super().__init__(caller, group)
-        self._view, self._member = view, member
+        super().__init__(caller, group, host)
+        self._view = view
 
     def ready(self) -> str:
         deadline = clock() + PROBE_SECONDS
@@ -219,7 +230,7 @@ class ClientHealth(Health):
 
     def _why_not_leader(self, loop: Loop) -> str:
         leader = self._view().remote.connection.leader
-        if leader and leader == self._member():
+        if leader and leader == self._host().member:
             return ""
         return f"{leader} leads" if leader else "this client knows of no leader"
 
@@ -239,7 +250,7 @@ class WorkerHealth(ClientHealth):
         try:
             self._started()
             view = self._view()
-            if view.local_member() == self._member() and (
+            if view.local_member() == self._host().member and (
                 reason := view.query("readiness", timeout=PROBE_SECONDS, optional=True).value
             ):
                 return str(reason)

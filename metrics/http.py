@@ -3,7 +3,8 @@
     /metrics        metrics, for Prometheus
     /livez          200 if the background thread is running, even without a quorum, so a partition causes no restarts
     /readyz         200 if the group is usable through this coordinator
-    /leader         200 if this member is the Raft leader, for routing requests to the leader
+    /leader         200 if this member is the Raft leader, which is unrelated to the application's elections
+    /elected/NAME   200 if a process of this host leads the election NAME, for load balancers
     /               the dashboard without actions or tracebacks; its data is in /report.json, /jobs.json and /job.json
 
 A failed check returns 503 with the reason. Mount the endpoints as an app in an existing server (`wsgi`, `asgi`), or let
@@ -59,6 +60,7 @@ class Health(Reports, Protocol):
     def alive(self) -> str: ...
     def ready(self) -> str: ...
     def leads(self) -> str: ...
+    def _elected(self, election: str) -> str: ...
 
 
 class Coordinator(Protocol):
@@ -117,6 +119,7 @@ _CHECKS: dict[str, Callable[[Health], str]] = {
     "/readyz": lambda health: health.ready(),
     "/leader": lambda health: health.leads(),
 }
+_ELECTED = "/elected/"
 
 
 def _answer(health: Health, environ: dict[str, Any]) -> Response:
@@ -124,13 +127,20 @@ def _answer(health: Health, environ: dict[str, Any]) -> Response:
     if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
         return text_response(405, "This endpoint is read-only.", ("Allow", "GET, HEAD"))
     if path in _CHECKS:
-        why_not = _CHECKS[path](health)
-        return text_response(503, why_not) if why_not else text_response(200, "ok")
+        return _check_response(_CHECKS[path](health))
+    if path.startswith(_ELECTED):
+        # WSGI decodes the path as Latin-1.
+        election = path.removeprefix(_ELECTED).encode("latin-1", errors="replace").decode(errors="replace")
+        return _check_response(health._elected(election))
     if path == "/session.json":
         return json_response(200, '{"actions": false, "token": ""}')
     return answer_page(health, environ, tracebacks=False) or text_response(
-        404, f"Not found. Available paths: /, /metrics, /report.json, /jobs.json, {', '.join(_CHECKS)}"
+        404, f"Not found. Available paths: /, /metrics, /report.json, /jobs.json, {', '.join(_CHECKS)}, {_ELECTED}NAME"
     )
+
+
+def _check_response(why_not: str) -> Response:
+    return text_response(503, why_not) if why_not else text_response(200, "ok")
 
 
 class _Metrics:

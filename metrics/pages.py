@@ -133,6 +133,6 @@ def environment_of(scope: Any) -> dict[str, Any]:
     return environ | {
         "REQUEST_METHOD": scope["method"],
         "SCRIPT_NAME": root.encode(errors="replace").decode("latin-1"),
-        "PATH_INFO": scope["path"].removeprefix(prefix),
+        "PATH_INFO": scope["path"].removeprefix(prefix).encode(errors="replace").decode("latin-1"),
         "QUERY_STRING": scope.get("query_string", b"").decode("latin-1"),
     }

@@ -34,6 +34,7 @@ from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
+from coord._features.local_leader import LocalHost, mark_candidate
 from coord._platform import forks, shutdown, startups
 from coord._platform.clock import clock
 from coord._platform.strings import shortened
@@ -68,8 +69,6 @@ class ClientBackend:
     is_watched = True
     #: The address that this client dials without a CURVE key, if any: the socket of a member on the same machine.
     _keyless_peer = ""
-    #: Name of the member that the processes of this host share, if they do: see `coord.open`.
-    _member_name = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
     _work_over = True
     #: None if the coordinator cannot be restarted.
@@ -166,6 +165,8 @@ class ClientBackend:
         forks.register(self._caller)
         shutdown.register(self)
         loop.periodic_tasks.append(shutdown.precede_process_pools)
+        if self._local_host().data_dir is None:
+            mark_candidate(loop, self._caller.owner, self._site)
         deadline, pid = loop.clock() + timeout, os.getpid()
         try:
             loop.start(timeout)
@@ -278,7 +279,10 @@ class ClientBackend:
         return view
 
     def health(self) -> Health:
-        return ClientHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+        return ClientHealth(self._caller, self._caller.group, lambda: self._view, self._local_host)
+
+    def _local_host(self) -> LocalHost:
+        return LocalHost(self._site)
 
     def _make_loop(self) -> Loop:
         # The loop drives a client's `Remote` as it drives a member's `Replica`.

@@ -23,6 +23,7 @@ from coord._consensus.wire.version import NEWEST
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
 from coord._features.healthcheck import watch_health
+from coord._features.local_leader import LocalHost
 from coord._platform import shutdown
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
@@ -31,7 +32,7 @@ from coord._platform.paths import expand_path
 from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
 from coord.errors import ConfigurationError, CoordError
 from coord.health import Health, WorkerHealth
-from coord.metrics.export import expose
+from coord.metrics.export import expose, parse_metrics_address
 from coord.metrics.shared import Publisher, SharedSource
 from coord.options import for_member
 
@@ -138,7 +139,10 @@ class SharedBackend(ClientBackend):
         return replace(status, role=helper.status().role) if isinstance(helper, Helper) else status
 
     def health(self) -> Health:
-        return WorkerHealth(self._caller, self._caller.group, lambda: self._view, lambda: self._member_name)
+        return WorkerHealth(self._caller, self._caller.group, lambda: self._view, self._local_host)
+
+    def _local_host(self) -> LocalHost:
+        return LocalHost(parse_metrics_address(self.config.metrics), self._data_dir, self._member_name)
 
     # -- starting and stopping
 

@@ -102,6 +102,10 @@ class LockRequests:
                 waiting.append(request.metric_label)
         return holds, waiting
 
+    def uses(self, prefix: str) -> bool:
+        """Return whether a request holds or awaits a lock whose name starts with `prefix`."""
+        return any(request.name.startswith(prefix) for request in self._all())
+
     def has_late_grant(self) -> bool:
         """Return whether a lock has been granted whose TTL may have ended before its caller was notified."""
         locks = self._context.machine.locks

@@ -85,7 +85,7 @@ class EtcdBackend(StoreBackend):
         return sorted(names)
 
     def health(self) -> Health:
-        return _EtcdHealth(self._caller, self._caller.group)
+        return _EtcdHealth(self._caller, self._caller.group, self._local_host)
 
     def _make_gateway(self) -> Gateway:
         # The timeout must leave time to fail over past unresponsive servers before the session is in jeopardy.

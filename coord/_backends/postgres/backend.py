@@ -66,7 +66,7 @@ class PostgresBackend(StoreBackend):
             return database.groups()
 
     def health(self) -> Health:
-        return PostgresHealth(self._caller, self._caller.group)
+        return PostgresHealth(self._caller, self._caller.group, self._local_host)
 
     def _make_reader(self, loop: Loop) -> PostgresReader:
         return PostgresReader(self._caller, loop)

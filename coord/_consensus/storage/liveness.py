@@ -100,7 +100,12 @@ def is_held(directory: str, name: str) -> bool:
     return _probe(directory, name) is _State.HELD
 
 
-def _probe(directory: str, name: str) -> _State:
+def is_locked(directory: str, name: str) -> bool:
+    """Return whether the lock `name` is held. An unlocked file stays, because the member needs it as proof of death."""
+    return _probe(directory, name, keep=True) is _State.HELD
+
+
+def _probe(directory: str, name: str, *, keep: bool = False) -> _State:
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
         descriptor = files.open(path, os.O_RDONLY | NO_FOLLOW)
@@ -115,7 +120,8 @@ def _probe(directory: str, name: str) -> _State:
         reraise_interrupt(error)
         return _State.HELD
     else:
-        _remove(path)
+        if not keep:
+            _remove(path)
         return _State.DEAD if is_original else _State.UNKNOWN
     finally:
         _close(files, descriptor)

@@ -2,19 +2,54 @@
 
 import json
 import re
+import signal
 import subprocess
 import sys
+import tempfile
 import urllib.error
 import urllib.request
 from contextlib import ExitStack
+from http.client import HTTPException
 from pathlib import Path
 
 from cli.harness import environment, run
+from support.fork_server import ForkedProcess
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 
 NAMES = "web-1", "web-2", "web-3"
 SECRET = "5e" * 16 + "0123456789abcdef" * 2
+
+
+def get(port, path):
+    """Return the status code and the body, or 0 and "" if the host does not respond."""
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/{path}", timeout=MAX_WAIT) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+    except (OSError, HTTPException):
+        return 0, ""
+
+
+class Processes(ExitStack):
+    """Kills its processes at the end. Its directory has a path that is short enough for Unix sockets."""
+
+    def __init__(self):
+        super().__init__()
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord")))
+
+    def start(self, *arguments, stdout=sys.__stdout__, **variables):
+        """Run Python with `arguments`."""
+        process = ForkedProcess(*arguments, env=environment(**variables), stdout=stdout, stderr=sys.__stderr__)
+        process.stdin.close()
+        return self.own(process)
+
+    def own(self, process):
+        self.callback(process.wait)
+        self.callback(process.send_signal, signal.SIGKILL)
+        return process
 
 
 class Hosts(ExitStack):
@@ -67,15 +102,7 @@ class Hosts(ExitStack):
         return json.loads(self.command(name, "status", "-o", "json").stdout or "{}")
 
     def get(self, name, path):
-        """Return the status code and the body, or 0 and "" if the host does not respond."""
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[name]}/{path}", timeout=MAX_WAIT) as response:
-                return response.status, response.read().decode()
-        except urllib.error.HTTPError as error:
-            with error:
-                return error.code, error.read().decode()
-        except OSError:
-            return 0, ""
+        return get(self.ports[name], path)
 
     def exported_kinds(self, name):
         return set(re.findall(r'^coord_problem\{.*kind="(.*?)".*\} [1-9]', self.get(name, "metrics")[1], re.MULTILINE))

@@ -1,0 +1,87 @@
+"""Determines whether a process of this host leads an election, for `/elected/NAME`.
+
+Names cannot show where a process runs, because containers may have the same name and process id. A held file lock can.
+Workers already hold one in their data directory. Clients have no such directory, so they hold a `ProcessLock`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import NamedTuple
+
+from coord._client.loop import Loop
+from coord._client.view import HoldName
+from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
+from coord._consensus.storage import liveness
+from coord._consensus.wire.owner_names import shown
+from coord._features.calls.caller import Caller
+from coord._features.checks import check_name
+from coord._features.lock import ELECTION
+from coord._platform import process_locks
+from coord.transports.address import Address
+
+
+class LocalHost(NamedTuple):
+    """Identifies the processes for which one metrics port responds."""
+
+    metrics: Address | None = None
+    data_dir: str | None = None
+    #: The name of the member that the workers share. It holds the locks of some commands.
+    member: str = ""
+
+    def runs(self, owner: str) -> bool:
+        """Return whether the session owner `owner` is the member, a live worker or a live client of this host."""
+        if owner == self.member:
+            return True
+        if self.data_dir is not None and liveness.is_locked(self.data_dir, owner.rpartition("~")[2]):
+            return True
+        record = process_locks.read(_lock_name(owner))
+        if record is None or not record.is_held:
+            return False
+        # A load balancer treats two instances on one machine as different servers.
+        return self.metrics is None or record.content in ("", self.metrics.text)
+
+
+def mark_candidate(loop: Loop, owner: str, metrics: Address | None) -> None:
+    """Make a client recognizable to `LocalHost.runs`, from its first campaign until `loop` ends.
+
+    Other clients create no file, because a process may have hundreds of them.
+    """
+    lock: process_locks.ProcessLock | None = None
+
+    def update() -> None:
+        nonlocal lock
+        if lock is not None:
+            lock.touch()
+        elif loop.engine.requests.uses(ELECTION):
+            lock = process_locks.ProcessLock(_lock_name(owner), "" if metrics is None else metrics.text)
+            loop.at_end.append(lock.release)
+
+    loop.periodic_tasks.append(update)
+
+
+def why_not_elected(caller: Caller, loop: Loop, host: LocalHost, election: str, timeout: float) -> str:
+    """Return "" if a process of `host` leads `election`, and otherwise the reason. Raises CoordError on timeout."""
+    deadline = loop.clock() + timeout
+    name = ELECTION + check_name(election, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+    holders = caller.view.lock(name, timeout).holders
+    if not holders:
+        return f"election {election!r} has no leader"
+    holder = holders[0]
+    lease = loop.engine.lease
+    if holder.owner == caller.owner:
+        # A restarted member has the same name as its previous process.
+        if holder.session != lease.session or not lease.is_valid(loop.clock()):
+            return "the leader's lease has expired"
+    elif not host.runs(holder.owner):
+        return f"{shown(holder.owner)} leads, and is not running on this host"
+    # The copy on a partitioned host continues to name the old leader, so the group must confirm it.
+    hold = HoldName(loop.engine.identity.cluster_id, name, holder.session, holder.request, holder.token, holder.shared)
+    if not caller.view.is_held(hold, True, max(0.0, deadline - loop.clock())):
+        return f"{shown(holder.owner)} no longer leads"
+    return ""
+
+
+def _lock_name(owner: str) -> str:
+    # An owner may contain characters that a file name cannot.
+    return f"candidate-{hashlib.sha256(owner.encode()).hexdigest()[:32]}"

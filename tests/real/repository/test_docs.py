@@ -56,6 +56,7 @@ put db/url postgres://10.0.0.6/orders
 }
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
+    "daemon": "health/test_daemon_guide.py",
     "deploy": "frameworks/machines.py",
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",

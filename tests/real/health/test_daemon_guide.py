@@ -1,0 +1,123 @@
+"""Follows docs/guides/daemon.md on loopback, with its program, variables, commands and HAProxy configuration."""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import coord
+from cli.harness import run
+from health.hosts import SECRET, Processes, get
+from support.pages import blocks, read
+from support.ports import free_port
+from support.waiting import LONG_WAIT, MAX_WAIT, until
+
+PAGE = read("daemon")
+(PROGRAM,) = blocks(PAGE)
+(UNIT,) = blocks(PAGE, "ini")
+(BALANCER,) = blocks(PAGE, "text")
+VARIABLES, ADD, TRANSFER = blocks(PAGE, "sh")
+HAPROXY = shutil.which("haproxy", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin")
+IPS = {"web-1": "10.0.0.1", "web-2": "10.0.0.2", "witness": "10.0.0.3"}
+
+
+class Machines(Processes):
+    def __init__(self):
+        super().__init__()
+        self.addresses = {name: f"127.0.0.1:{free_port()}" for name in IPS}
+        self.metrics = {name: free_port() for name in IPS}
+        self.front = free_port()
+
+    def localized(self, text, name):
+        for other, ip in IPS.items():
+            text = text.replace(f"{ip}:7400", self.addresses[other])
+        text = text.replace("0.0.0.0:7400", self.addresses[name]).replace("0.0.0.0:9464", str(self.metrics[name]))
+        text = text.replace("/var/lib/alerts", str(self.directory / name)).replace("%H", name)
+        return text.replace("the-last-line-of-alerts.key", SECRET)
+
+    def start_service(self, name, environment_file=VARIABLES):
+        settings = self.localized(f"{unit_value('Environment')} {environment_file}", name)
+        arguments = ("-m", "coord", "node") if name == "witness" else ("-c", PROGRAM)
+        with (self.directory / f"{name}.out").open("w") as out:
+            return self.start(*arguments, stdout=out, **dict(one.split("=", 1) for one in settings.split()))
+
+    def has_worked(self, name):
+        return "sends the alerts" in (self.directory / f"{name}.out").read_text()
+
+    def run(self, block):
+        for line in self.localized(block, "web-1").splitlines():
+            timeout = () if " ls " in line else ("--timeout", str(MAX_WAIT))
+            done = run(*shlex.split(line)[1:], *timeout)
+            assert done.returncode == 0, done.stderr
+
+    def start_haproxy(self):
+        config = BALANCER.replace("bind :80", f"bind 127.0.0.1:{self.front}").replace("inter 1s", "inter 200ms")
+        for name in "web-1", "web-2":
+            # The stand-in for the daemon's own port always responds, so only the check can remove a host.
+            address = f"127.0.0.1:{free_port()}"
+            config = config.replace(f"{IPS[name]}:8000 check port 9464", f"{address} check port {self.metrics[name]}")
+            config += f"frontend {name}\n bind {address}\n mode http\n timeout client 30s\n"
+            config += f" http-request return content-type text/plain string {name}\n"
+        assert "10.0.0." not in config
+        path = self.directory / "haproxy.cfg"
+        path.write_text(f"global\n maxconn 100\n{config}")
+        self.own(subprocess.Popen([HAPROXY, "-db", "-f", path]))
+
+    def await_route(self, name):
+        until(
+            lambda: all(get(self.front, "") == (200, name) for _ in range(4)), f"only {name} responds", LONG_WAIT, 0.1
+        )
+        until(lambda: self.has_worked(name))
+
+
+def unit_value(key):
+    return re.search(rf"^{key}=(.*)", UNIT, re.MULTILINE)[1]
+
+
+@pytest.mark.skipif(HAPROXY is None, reason="needs Debian's package haproxy")
+def test_haproxy_follows_the_leader_through_a_transfer_and_a_kill():
+    with Machines() as machines:
+        alone = machines.start_service("web-1", "")
+        until(lambda: machines.has_worked("web-1"))
+        alone.send_signal(signal.SIGTERM)
+        assert alone.wait(MAX_WAIT) == int(unit_value("SuccessExitStatus"))
+
+        services = {name: machines.start_service(name) for name in IPS}
+        until(lambda: machines.has_worked("web-1"))
+        machines.run(ADD)
+        machines.start_haproxy()
+        machines.await_route("web-1")
+
+        until(lambda: "web-2" in run("election", "ls", "-d", str(machines.directory / "web-1")).stdout)
+        machines.run(TRANSFER)
+        machines.await_route("web-2")
+
+        services["web-2"].send_signal(signal.SIGKILL)
+        services["web-2"].wait()
+        machines.start_service("web-2")  # as systemd does
+        machines.await_route("web-1")
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs Debian's package systemd")
+def test_systemd_accepts_the_unit(tmp_path):
+    path = tmp_path / "alerts.service"
+    path.write_text(UNIT.replace("/opt/alerts/.venv/bin/python", sys.executable))
+    done = subprocess.run(["systemd-analyze", "verify", path], capture_output=True, text=True)
+    assert path.name not in done.stderr
+
+
+def test_the_log_and_the_doctor_warn_about_two_hosts(caplog):
+    peers = {name: f"tcp://127.0.0.1:{free_port()}" for name in "ab"}
+    with Processes() as processes:
+        data_dir = str(processes.directory / "a")
+        with coord.Node("a", bind=peers["a"], peers=peers, data_dir=data_dir, registry=None):
+            until(lambda: "worse than one" in caplog.text)
+            printed = " ".join(run("doctor", "--seconds", "0.2", "-d", data_dir).stdout.split())
+    for phrase in "worse than one", "`coord node` as a witness", "PostgreSQL":
+        assert phrase in caplog.text
+        assert phrase in printed

@@ -118,11 +118,12 @@ def names(text: str) -> list[str]:
 
 def test_json_output_has_the_documented_keys(workdir: Path) -> None:
     rows = re.findall(r"^\| `coord ([^`]+)` \| [^|]+ \| (.+) \|$", PAGE, re.MULTILINE)
-    assert len(rows) == 18
+    assert len(rows) == 19
     at, address = ("-d", str(workdir / "a")), f"tcp://127.0.0.1:{free_port()}"
     with (
         Node("a", bind=address, peers={"a": address}, data_dir=workdir / "a", registry=None) as node,
         node.lock("held"),
+        node.election("led").lead(),
     ):
         node.once("report", key="2026-12-20")(lambda: None)()
         node.config["coord/shards/mail/plan"] = {"layout": 4, "excess": 0}

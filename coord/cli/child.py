@@ -13,6 +13,7 @@ command, but not its descendants, as soon as this process exits.
 from __future__ import annotations
 
 import contextlib
+import errno
 import math
 import shutil
 import struct
@@ -125,12 +126,38 @@ def find(command: str) -> None:
         raise CommandError(f"{command}: command not found", NOT_FOUND)
 
 
+def _spawn(
+    command: Sequence[str], environment: Mapping[str, str], before_exec: Callable[[], None]
+) -> subprocess.Popen[bytes]:
+    """Start the command in a new session. Like execvp(3), pass a script without `#!` to the shell."""
+
+    def start(*arguments: str) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(arguments, env=environment, start_new_session=True, preexec_fn=before_exec)
+
+    try:
+        return start(*command)
+    except OSError as error:
+        path = shutil.which(command[0])
+        if error.errno != errno.ENOEXEC or path is None or _is_binary(path):
+            raise
+    return start("/bin/sh", "--", path, *command[1:])
+
+
+def _is_binary(path: str) -> bool:
+    """Return whether the file is not a script, such as a program for another architecture."""
+    with open(path, "rb") as file:
+        return b"\0" in file.readline(128)
+
+
 class Child:
     """A running command. The constructor raises CommandError if the command cannot be started."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], kill_at: float) -> None:
         """Start the command. `kill_at` is its first deadline, as for `set_kill_deadline`."""
         self.started_at = clock()
+        #: Whether `terminate` was called.
+        self.was_terminated = False
+        self._was_killed = False
         self._group = 0
         self._code: int | None = None
         self._deadline = kill_at
@@ -145,12 +172,7 @@ class Child:
         try:
             self._watchdog = _Watchdog()
             try:
-                self._process = subprocess.Popen(
-                    command,
-                    env={**os.environ, **environment},
-                    start_new_session=True,
-                    preexec_fn=before_exec,
-                )
+                self._process = _spawn(command, {**os.environ, **environment}, before_exec)
             except OSError:
                 self._watchdog.stop()
                 raise
@@ -169,29 +191,41 @@ class Child:
             self._deadline = at
 
     def terminate(self) -> None:
+        self.was_terminated = True
         self._signal(signal.SIGTERM)
 
     def kill(self) -> None:
+        self._was_killed = True
         self._signal(signal.SIGKILL)
 
     def ended(self) -> int | None:
         """Return the command's exit code (128 plus the signal number if it was killed), or None if it is still running.
 
-        Once the command has exited, this kills any processes that remain in its process group.
+        After `terminate`, the command counts as running until its whole process group has exited, or until `kill`.
+        Otherwise, once the command has exited, this kills any processes that remain in its process group.
         """
-        if self._code is None and has_ended(self._process):
-            # The process group id cannot be reused until the command is reaped.
-            self.kill()
+        if self._code is None and (self._process.returncode is not None or has_ended(self._process)):
+            if self.was_terminated and not self._was_killed:
+                # A zombie would count as a member of the group. The remaining processes keep the group's id reserved.
+                self._process.wait()
+                if self._signal(0):
+                    return None
+            else:
+                # The process group id cannot be reused until the command is reaped.
+                self.kill()
             self._watchdog.stop()
             code = self._process.wait()
             self._code = 128 - code if code < 0 else code
         return self._code
 
-    def _signal(self, number: int) -> None:
+    def _signal(self, number: int) -> bool:
+        """Send a signal to the process group, and return whether any process received it."""
         if self._code is None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 # macOS raises PermissionError for a group whose processes have all ended.
                 os.killpg(self._group, number)
+                return True
+        return False
 
 
 class _Watchdog:

@@ -33,6 +33,8 @@ from coord.transports.poller import wait_readable
 _MARGIN_SECONDS = 0.5
 #: Seconds to wait for a release to be acknowledged.
 _RELEASE_SECONDS = 5.0
+#: Seconds between checks of a terminated process group. Only the exit of the command itself causes SIGCHLD.
+_POLL_SECONDS = 0.02
 
 #: Default number of seconds between SIGTERM and SIGKILL.
 _GRACE_SECONDS = 10.0
@@ -42,8 +44,8 @@ The command runs in its own process group. If the lock or leadership is about to
 cluster has stopped responding, the process group gets SIGTERM, and then SIGKILL before another client can acquire it.
 
 If coord receives Ctrl-C, SIGTERM or SIGHUP, it sends SIGTERM to the process group, and SIGKILL after the grace period.
-A second signal sends SIGKILL immediately. Ctrl-Z is ignored, because the lease cannot be paused. When the command
-exits, any processes that remain in its process group are killed.
+A second signal sends SIGKILL immediately. Ctrl-Z is ignored, because the lease cannot be paused. The grace period
+applies to every process in the group. If the command exits on its own, any processes that remain are killed.
 
 If coord itself is killed or suspended, a watchdog process kills the process group in time. On Linux, the kernel also
 kills the command when coord dies. Processes that leave the process group or switch to another user cannot be killed.
@@ -276,7 +278,10 @@ class Supervisor:
             if not self._killed and now >= self._kill_at:
                 child.kill()
                 self._killed = True
-            self._listen(math.inf if self._killed else self._kill_at if self._why else self._hold.jeopardy_at)
+            if self._why:
+                self._listen(min(now + _POLL_SECONDS, math.inf if self._killed else self._kill_at))
+            else:
+                self._listen(self._hold.jeopardy_at)
             child.set_kill_deadline(self._hold.kill_at)
         return code
 

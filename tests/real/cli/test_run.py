@@ -143,6 +143,41 @@ def test_a_command_that_fails_to_start_releases_the_lock(node: ScriptedNode, wor
     assert "cannot be run" in process.errors
 
 
+@pytest.mark.parametrize(("content", "code"), [(b'exit "$1"\n', 7), (b"\x7fELF\0\n", 126)], ids=["script", "binary"])
+def test_only_a_script_runs_without_an_interpreter_line(
+    node: ScriptedNode, workdir: Path, content: bytes, code: int
+) -> None:
+    path = workdir / "script"
+    path.write_bytes(content)
+    path.chmod(0o755)
+    process = Process("lock", "run", "x", *node.at, "--", str(path), "7")
+    node.accept()
+    node.grant()
+    node.lease(*LONG)
+    assert node.receive() == ["release"]
+    node.done()
+    assert process.wait() == code
+
+
+@pytest.mark.parametrize("ending", ["exit", "second signal", "lock lost", "coord killed"])
+def test_the_grace_period_covers_the_program_of_a_script(
+    node: ScriptedNode, journal: Journal, start: Start, ending: str
+) -> None:
+    started = start(["sh", "-c", '"$@"; true', "sh", *journal.command(-1)], "--term-grace", "500")
+    shell = os.getpgid(started.command)
+    started.process.process.send_signal(signal.SIGTERM)
+    wait_until_gone(shell)
+    journal.wait_for("alive", len(journal.records()) + 20)
+    if ending == "exit":
+        os.kill(started.command, signal.SIGKILL)
+        assert started.exit_code(node) == 128 + signal.SIGTERM
+    elif ending == "lock lost":
+        node.send("lost", "the session has expired")
+    else:
+        started.process.process.send_signal(signal.SIGTERM if ending == "second signal" else signal.SIGKILL)
+    wait_until_gone(started.command)
+
+
 def test_sigterm_in_jeopardy_and_sigkill_before_the_lease_ends(
     node: ScriptedNode, journal: Journal, start: Start
 ) -> None:

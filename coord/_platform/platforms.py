@@ -11,6 +11,8 @@ from coord.errors import Unsupported
 HAS_HELPER_PROCESSES = sys.platform != "win32"
 #: Whether `socket.shutdown` wakes another thread that is polling the socket.
 SHUTDOWN_WAKES_READER = sys.platform == "linux"
+#: Whether a Unix socket is reset only if its peer closed it without reading all data.
+RESET_MEANS_UNREAD = sys.platform == "linux"
 
 
 def require_posix(feature: str, alternative: str) -> None:

@@ -18,6 +18,7 @@ from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.output import complain, print_json, print_value, printable, report, show_value
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
+from coord.cli.watch_events import watch_events
 
 _PYTHON_CONSTANTS = b"True", b"False", b"None"
 _SPELLING = "In JSON, write true, false or null."
@@ -223,11 +224,10 @@ def is_older_member(args: argparse.Namespace, client: ControlClient) -> bool:
 
 
 def watch(args: argparse.Namespace) -> int:
-    arguments = {"prefix": args.prefix, "from_revision": args.from_revision, "initial": not args.changes_only}
     try:
         started_at = clock()
         client, is_new = selected(args).connect_for_watch()
-        arguments["initial"] |= is_new  # all keys of a new group are changes
+        initial = is_new or not args.changes_only  # all keys of a new group are changes
         timeout = max(0.0, started_at + args.timeout - clock()) if is_new and args.timeout else args.timeout
         with client:
             if args.from_revision is not None and is_older_member(args, client):
@@ -235,7 +235,7 @@ def watch(args: argparse.Namespace) -> int:
                     "Changes may be missing. The member runs an older release, which sends only the latest change of "
                     "each key. Restart it with this release, or connect with --endpoints."
                 )
-            for event in client.stream("watch", reply_timeout=timeout, **arguments):
+            for event in watch_events(client, args.prefix, args.from_revision, initial, timeout):
                 if args.exact and event["key"] != args.prefix:
                     continue
                 if args.output == "json":

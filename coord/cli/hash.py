@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from coord._backends.control.client import ControlClient, Unreachable
@@ -22,7 +22,6 @@ from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, print_json, printable, table
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
-from coord.transports.address import Address
 
 DIVERGED, NOT_COMPARABLE = FAILED, NO_QUORUM
 #: Seconds between queries while the members' indexes differ.
@@ -48,18 +47,18 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def compare(args: argparse.Namespace) -> int:
     deadline = clock() + args.timeout
-    addresses = selected(args).addresses()
+    connectors = selected(args).connectors()
     hashes: Hashes = {}
-    complained: set[str] = set()
+    complained: set[int] = set()
     while True:
-        replies = _query(addresses, args.timeout, complained)
+        replies = _query(connectors, args.timeout, complained)
         for reply in replies:
             _gather(hashes, reply)
         best = max(replies, key=lambda reply: int(reply["applied_index"]))
         members, voters = list(best["members"]), list(best["voters"])
         odd = diverged_members(hashes, voters)
         missing = [] if odd else not_compared(hashes, members)
-        if odd or not missing or len(addresses) == 1 or clock() >= deadline:
+        if odd or not missing or len(connectors) == 1 or clock() >= deadline:
             break
         # States are comparable only at the same index, so poll until all members report the same index. In an idle
         # group that happens quickly.
@@ -69,20 +68,22 @@ def compare(args: argparse.Namespace) -> int:
     return code
 
 
-def _query(addresses: Sequence[Address], timeout: float, complained: set[str]) -> list[dict[str, Any]]:
+def _query(
+    connectors: Sequence[Callable[[], ControlClient]], timeout: float, complained: set[int]
+) -> list[dict[str, Any]]:
     """Return the replies of all reachable members.
 
     Raises CommandError if no member is reachable, or if the members belong to different groups.
     """
     replies, problem = [], None
-    for address in addresses:
+    for number, connect in enumerate(connectors):
         try:
-            with ControlClient(address) as client:
+            with connect() as client:
                 replies.append(client.call("hash", timeout))
         except Unreachable as error:
             problem = error
-            if len(addresses) > 1 and address.text not in complained:
-                complained.add(address.text)
+            if len(connectors) > 1 and number not in complained:
+                complained.add(number)
                 complain(error)
     if not replies:
         assert problem is not None

@@ -46,8 +46,8 @@ machine, more often than the job is due. For example, call it every minute from 
 
     * * * * *  coord once run report "$(date -u +\\%F)" -d DIR -- send-report
 
-The job is done when the command exits with 0. After any other exit code it is retried. COORD_JOB_NAME, COORD_JOB_KEY
-and COORD_LOCK_TOKEN are set in the command's environment.
+The job is done when the command exits with 0. It is retried after any other exit code, or if coord terminated the
+command. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN are set in the command's environment.
 
 If the group's only member is not running, coord starts that member from DIR temporarily."""
 
@@ -113,6 +113,7 @@ class _CommandRun:
         self.recorder = RunRecorder(store, period)
         self._period, self._command, self._store, self._signals = period, command, store, signals
         self._started_at = 0.0
+        self._child: Child | None = None
 
     def begin(self, sequencer: str) -> None:
         """Record the start of the run. The job's lock must be held.
@@ -131,7 +132,8 @@ class _CommandRun:
     def start(self, token: int, sequencer: str, kill_at: float) -> Child:
         period, self._started_at = self._period, time.monotonic()
         names = {"COORD_JOB_NAME": period.name, "COORD_JOB_KEY": period.key, "COORD_LOCK_TOKEN": str(token)}
-        return Child(self._command, names, kill_at)
+        self._child = Child(self._command, names, kill_at)
+        return self._child
 
     def end(self, code: int) -> None:
         """Record the command's exit code. If the group is unavailable, retry until a timeout or a termination signal.
@@ -139,17 +141,24 @@ class _CommandRun:
         Raises CommandError if the result cannot be recorded, for example because the lock was lost.
         """
         now, give_up_at = timestamp(), time.monotonic() + _RECORD_SECONDS
-        self._store.count_run(self._period.name, time.monotonic() - self._started_at, failed=code != 0)
+        assert self._child is not None
+        failure = rules.Failure(f"exit code {code}") if code else None
+        result = f"failed with exit code {code}, and" if code else "ran, but"
+        if self._child.was_terminated:
+            # Many programs exit with 0 on SIGTERM, although their work is unfinished.
+            failure = failure or rules.Failure("terminated by coord")
+            result = "was terminated by coord, and"
+        self._store.count_run(self._period.name, time.monotonic() - self._started_at, failed=failure is not None)
         while True:
             try:
-                self._end(rules.Failure(f"exit code {code}") if code else None, now)
+                self._end(failure, now)
                 return
             except CommandError as error:
                 may_pass = isinstance(error, Unreachable) or error.code in (NO_QUORUM, TIMEOUT)
                 if not may_pass or time.monotonic() >= give_up_at or self._signals.wait(_PAUSE_SECONDS):
                     raise CommandError(
-                        f"job {self._period.name!r} ran, but its result could not be recorded, so it will run again: "
-                        f"{error}",
+                        f"job {self._period.name!r} {result} its result could not be recorded, so it will run "
+                        f"again: {error}",
                         FAILED,
                     ) from error
 
@@ -215,6 +224,8 @@ def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, 
         raise
     if outcome.lost:
         complain(f"job {args.name!r} was about to lose its lock, so the command was terminated: {outcome.why}")
+    elif outcome.why and outcome.code == OK:
+        complain(f"job {args.name!r} is not done, because the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 

@@ -24,6 +24,8 @@ from coord.cli.in_process import InProcessConnection
 from coord.cli.selection import Selection, selected
 from coord.cli.standby import START_SECONDS, is_recovering, is_standby, require_single, standby_worker, start_stopped
 from coord.cli.stopped import read_directory
+from coord.cli.takeover import expects_member
+from coord.errors import Unavailable
 from coord.options import Options
 from coord.transports.socket_paths import ATTACH, socket_path
 
@@ -59,7 +61,7 @@ def _connect_local(group: Selection, path: str, create: bool, is_done: IsDone) -
     deadline = clock() + START_SECONDS
     while True:
         try:
-            with group.connect() as client:
+            with group.connect_member(awaits_restart=False) as client:
                 if group.has_workers() and is_done(client):
                     return None
             return group.connect_for_program()
@@ -67,8 +69,13 @@ def _connect_local(group: Selection, path: str, create: bool, is_done: IsDone) -
             if error.code != FAILED:
                 raise
             if not is_locked(path):
-                return _connect_stopped(path, create, is_done)
-            if clock() >= deadline:
+                try:
+                    return _connect_stopped(path, create, is_done)
+                except Unavailable:
+                    # Only a worker can run the member of a larger group.
+                    if not expects_member(path) or clock() >= deadline:
+                        raise
+            elif clock() >= deadline:
                 raise
         time.sleep(_POLL_SECONDS)
 

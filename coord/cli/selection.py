@@ -8,7 +8,9 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from coord._backends.control.client import ControlClient, Unreachable, control_address
@@ -19,6 +21,7 @@ from coord._platform import variables
 from coord._platform.paths import expand_path
 from coord.cli.flags import REMOTE
 from coord.cli.output import complain
+from coord.cli.takeover import MemberConnection, has_live_worker, is_shared
 from coord.errors import CoordError
 from coord.transports.address import Address, parse_peer
 from coord.transports.ipc import is_listening
@@ -74,7 +77,7 @@ class Selection:
         """Return COORD_SEEDS if this host is a spare, which has no data."""
         if "any_member" in self._flags and (seeds := variables.text("seeds")):
             # The command itself reports an unreachable member, or reads its data directory.
-            with suppress(CommandError), self.connect_member() as client:
+            with suppress(CommandError), self.connect_member(awaits_restart=False) as client:
                 if client.call("status").get("spare"):
                     self._flags["endpoints"] = seeds
                     return seeds
@@ -91,10 +94,7 @@ class Selection:
         """The data directory of the selected member, or None if the group was selected by address."""
         if self.endpoints or self._controls:
             return None
-        if self._data_dirs:
-            return self._data_dirs[0]
-        control, path = local_defaults()
-        return None if control else path
+        return next(iter(self._local_directories()), None)
 
     @property
     def try_seconds(self) -> float:
@@ -114,6 +114,21 @@ class Selection:
                 USAGE,
             )
         return [control_address(control, path)]
+
+    def connectors(self) -> list[Callable[[], ControlClient]]:
+        """Return a function for each of `addresses` that connects to it, and waits if its member is moving."""
+        addresses = self.addresses()
+        paths = self._local_directories()
+        return [
+            *(partial(MemberConnection, path, self.timeout) for path in paths),
+            *(partial(ControlClient, address) for address in addresses[len(paths) :]),
+        ]
+
+    def _local_directories(self) -> list[str]:
+        if self._data_dirs or self._controls:
+            return self._data_dirs
+        control, path = local_defaults()
+        return [path] if path and not control else []
 
     def settings(self) -> Settings:
         """Return the settings with which the command connects as a client."""
@@ -164,17 +179,21 @@ class Selection:
 
         return store_groups.watch(self.settings(), self.timeout)
 
-    def connect_member(self) -> ControlClient:
-        """Connect to the member on this machine, even if COORD_ENDPOINTS is set."""
+    def connect_member(self, *, awaits_restart: bool = True) -> ControlClient:
+        """Connect to the member on this machine, even if COORD_ENDPOINTS is set. See `MemberConnection`."""
         address, *others = self.addresses()
         if others:
             raise CommandError("Pass either --data-dir or --control, not both.", USAGE)
+        if paths := self._local_directories():
+            return MemberConnection(paths[0], self.timeout, awaits_restart=awaits_restart)
         return ControlClient(address)
 
     def has_workers(self) -> bool:
         """Return whether the selected member runs in one of the application's workers, rather than as a `Node`."""
         if self.data_dir is None:
             return False
+        if has_live_worker(self.data_dir):
+            return True
         return is_listening(parse_peer(f"ipc://{find_socket(os.path.realpath(self.data_dir), ATTACH)}", "data_dir"))
 
     def connect_for_program(self) -> ControlClient:
@@ -183,6 +202,8 @@ class Selection:
         A lock that a member holds for a command ends with the member's process, and workers are recycled at any time.
         So the command uses its own session there, if it can.
         """
+        if self.data_dir is not None and is_shared(self.data_dir) and not self.has_workers():
+            self.connect().close()  # waits for the first new worker of a reload
         if self.has_workers():
             from coord.cli.standby import join_workers
 
@@ -196,7 +217,7 @@ class Selection:
         if self.store:
             return self.connect(writes=False)
         try:
-            client = self.connect()
+            client = self.connect() if self.endpoints else self.connect_member(awaits_restart=False)
         except Unreachable:
             from coord.cli.in_process import InProcessConnection
             from coord.cli.stopped import read_directory

@@ -308,7 +308,7 @@ def save(args: argparse.Namespace) -> int:
 def _save_member(args: argparse.Namespace) -> tuple[BackupMetadata, str]:
     path = selected(args).data_dir or (selected(args).endpoints and local_defaults()[1])
     try:
-        client = selected(args).connect_member()
+        client = selected(args).connect_member(awaits_restart=False)
     except Unreachable:
         if path is None:
             raise

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,7 +18,7 @@ from functools import partial
 import coord.public  # noqa: F401  # a member must survive the replacement of the package
 from coord._backends.control.client import ControlClient
 from coord._backends.helper import Helper
-from coord._backends.host import Host, HostMember, attach_address
+from coord._backends.host import Host, HostMember, HostSelector, attach_address
 from coord._backends.member_config import MemberConfig
 from coord._backends.settings import Settings
 from coord._backends.shared import SharedBackend
@@ -35,6 +35,7 @@ from coord._member.replica import Replica, member_of
 from coord._platform.clock import clock
 from coord.cli.in_process import InProcessConnection, start_within_limit
 from coord.cli.stopped import StoppedMember, read_directory
+from coord.cli.takeover import await_catch_up
 from coord.client import Client
 from coord.errors import CoordError, Unavailable
 from coord.options import COMMAND_MARGIN_BYTES, Options
@@ -55,12 +56,24 @@ _SESSION_OPTIONS = ("session_ttl", "session_grace", "clock_drift")
 
 
 def standby_worker(
-    path: str, name: str, group: str, options: Options, keys: Keys | None = None, *, is_elastic: bool = False
+    path: str,
+    name: str,
+    group: str,
+    options: Options,
+    keys: Keys | None = None,
+    *,
+    is_guest: bool = False,
+    is_local_only: bool = False,
 ) -> Client:
-    """Create a worker for the member `name` in the data directory `path`, without starting it."""
+    """Create a worker for the member `name` in the data directory `path`, without starting it.
+
+    is_guest: never run the member.
+    is_local_only: never connect to another member.
+    """
     path = os.path.realpath(path)
     client = Client(attach_address(path), group=group, options=options)
-    set_backend(client, _StandbyBackend(client, MemberConfig(name=name, group=group, data_dir=path), keys, is_elastic))
+    config = MemberConfig(name=name, group=group, data_dir=path)
+    set_backend(client, _StandbyBackend(client, config, keys, is_guest, is_local_only))
     return client
 
 
@@ -71,17 +84,29 @@ def join_workers(
     reported = member.call("settings", 10.0 if timeout is None else timeout)
     status = member.call("status")
     is_single = [one["name"] for one in status["members"]] == [status["name"]]  # then a quorum is imminent
+    if not (is_single or status["quorum_ok"]):
+        await_catch_up(member, timeout)
+        status = member.call("status")
     if not (is_single or status["quorum_ok"]) or not os.access(path, os.W_OK):
         return None
-    # After the application has stopped, the worker needs another member to release its lock.
+    # The local member needs no key. With a key, the worker can use another member after the application has stopped.
     needs_keys = reported["encrypted"] and not is_single
-    is_elastic = bool(reported.get("voters"))
+    keys = None
+    if needs_keys:
+        with suppress(CoordError):
+            keys = settings().load_keys()
+    make = partial(
+        standby_worker,
+        path,
+        status["name"],
+        status["group"],
+        keys=keys,
+        is_guest=bool(reported.get("voters")) or not is_single,
+        is_local_only=needs_keys and keys is None,
+    )
     with suppress(CoordError):  # the member reports any problem that also affects its own locks
-        keys = settings().load_keys() if needs_keys else None
-        if keys is not None or not needs_keys:
-            make = partial(standby_worker, path, status["name"], status["group"], keys=keys, is_elastic=is_elastic)
-            options = Options(**{name: reported["options"][name] for name in _SESSION_OPTIONS})
-            return InProcessConnection.owning(start_within_limit(make, timeout, options))
+        options = Options(**{name: reported["options"][name] for name in _SESSION_OPTIONS})
+        return InProcessConnection.owning(start_within_limit(make, timeout, options))
     return None
 
 
@@ -166,19 +191,32 @@ class _StandbyHost(Host):
         super()._supervise(member)
 
 
-class _ElasticGuest(_StandbyHost):
-    """Never runs the member. New hosts could not find it, and would form a second group that grants the same locks."""
+class _Guest(_StandbyHost):
+    """Never runs the member, because other hosts could not reach it.
+
+    New hosts of an elastic group would even form a second group that grants the same locks.
+    """
 
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
         return False
 
 
+class _LocalSelector(HostSelector):
+    """Ignores the other members, which would reject a client without a key and log each attempt."""
+
+    def learn(self, members: Iterable[tuple[str, str, bool]], leader: str) -> None:
+        super().learn((), leader)
+
+
 class _StandbyBackend(SharedBackend):
     is_watched = False
 
-    def __init__(self, client: Client, config: MemberConfig, keys: Keys | None, is_elastic: bool) -> None:
+    def __init__(
+        self, client: Client, config: MemberConfig, keys: Keys | None, is_guest: bool, is_local_only: bool
+    ) -> None:
         super().__init__(client, config, mode="thread", healthcheck=None, cache=())
-        self._host_class = _ElasticGuest if is_elastic else _StandbyHost
+        self._host_class = _Guest if is_guest else _StandbyHost
+        self._is_local_only = is_local_only
         self._keys = keys  # only for the client
         self._make_member = partial(_make_member, self._attach, replace(self.config, registry=None))
         # Locks, elections and job records name the member, as they do when the member holds the command's lock.
@@ -192,6 +230,8 @@ class _StandbyBackend(SharedBackend):
         assert isinstance(self._host, _StandbyHost)
         loop.at_end.append(liveness.LivenessLock(self._data_dir, _marker(self._caller.owner), NEWEST).release)
         remote = self._host.remote = super()._build(loop, rng)
+        if self._is_local_only:
+            remote.connection.selector = _LocalSelector(self._attach, rng, self._host)
         remote.connection.logs_move = False
         remote.own.logs_ttl_refusal = False  # see `start_within_limit`
         return remote

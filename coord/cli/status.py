@@ -23,6 +23,7 @@ from coord.cli.output import RED, Canvas, complain, print_json, printable, style
 from coord.cli.selection import Selection, selected
 from coord.cli.status_output import Reply, etcd_json, etcd_lines, for_json, member_lines, rank
 from coord.cli.subparsers import Subparsers
+from coord.cli.takeover import MemberConnection, is_member_gone
 from coord.transports.poller import wait_readable
 
 #: A node that does not answer within this many seconds is overloaded.
@@ -99,7 +100,10 @@ def _open_source(group: Selection, interval: float, stack: ExitStack) -> _Source
     if group.endpoints:
         pollers = [_Poller(stack.enter_context(group.connect(writes=False)).another)]
     else:
-        pollers = [_Poller(partial(ControlClient, address)) for address in group.addresses()]
+        pollers = [
+            _Poller(partial(ControlClient, address), follow)
+            for address, follow in zip(group.addresses(), group.connectors(), strict=True)
+        ]
     if group.store == "etcd":
         return _Source(_rounds(pollers, interval), etcd_lines, etcd_json)
     return _Source(_rounds(pollers, interval), member_lines, for_json)
@@ -111,8 +115,10 @@ class _Poller:
     #: The latest reply, or why there is none.
     result: Reply | CommandError
 
-    def __init__(self, connect: Callable[[], ControlClient]) -> None:
+    def __init__(self, connect: Callable[[], ControlClient], follow: Callable[[], ControlClient] | None = None) -> None:
         self.connect = connect
+        #: Like `connect`, but waits while the member moves to another worker.
+        self.follow = follow or connect
         #: The connection of the request that is in flight.
         self.pending: ControlClient | None = None
 
@@ -135,6 +141,13 @@ class _Poller:
         except CommandError as error:
             self._settle(error)
 
+    def retry_after_takeover(self) -> None:
+        """Repeat the request if the member was gone. This blocks while the member moves to another worker."""
+        if isinstance(self.result, CommandError) and is_member_gone(self.result):
+            with suppress(CommandError), self.follow() as client:
+                if isinstance(client, MemberConnection):
+                    self.result = client.call("status")
+
     def _settle(self, result: Reply | CommandError) -> None:
         if self.pending is not None:
             self.pending.close()
@@ -143,12 +156,12 @@ class _Poller:
 
 
 def _rounds(pollers: Sequence[_Poller], interval: float) -> Iterator[Round]:
-    yield _poll(pollers, _REPLY_SECONDS)
+    yield _poll(pollers, _REPLY_SECONDS, awaits_takeover=True)
     while True:
         yield _poll(pollers, interval)
 
 
-def _poll(pollers: Sequence[_Poller], timeout: float) -> Round:
+def _poll(pollers: Sequence[_Poller], timeout: float, *, awaits_takeover: bool = False) -> Round:
     """Query all nodes. Raises CommandError if they belong to different groups."""
     deadline = clock() + timeout
     for each in pollers:
@@ -158,6 +171,9 @@ def _poll(pollers: Sequence[_Poller], timeout: float) -> Round:
             break
         for descriptor in ready:
             pending[descriptor].receive()
+    if awaits_takeover:
+        for each in pollers:
+            each.retry_after_takeover()
     results = [each.result for each in pollers]
     groups = {(reply["group"], reply["cluster_id"][:16]) for reply in _replies(results)}
     if len(groups) > 1:
@@ -174,7 +190,7 @@ def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
         return
     best = max(able, key=lambda each: rank(replies[each]))
     try:
-        with best.connect() as client:
+        with best.follow() as client:
             found = client.call("problems", timeout)
     except CommandError as error:
         found = problem_fields(find_problems({"group": replies[best]["group"], "problem": str(error)}, {}))

@@ -102,10 +102,16 @@ def is_held(directory: str, name: str) -> bool:
 
 def is_locked(directory: str, name: str) -> bool:
     """Return whether the lock `name` is held. An unlocked file stays, because the member needs it as proof of death."""
-    return _probe(directory, name, keep=True) is _State.HELD
+    return _probe(directory, name, removes=False) is _State.HELD
 
 
-def _probe(directory: str, name: str, *, keep: bool = False) -> _State:
+def has_worker(directory: str) -> bool:
+    """Return whether any worker holds its lock. The files of dead workers stay, because the member needs them."""
+    workers = (name for name in _names(directory) if not name.startswith(_MEMBER))
+    return any(is_locked(directory, name) for name in workers)
+
+
+def _probe(directory: str, name: str, *, removes: bool = True) -> _State:
     path, files = f"{directory}/{PREFIX}{name}", Descriptors()
     try:
         descriptor = files.open(path, os.O_RDONLY | NO_FOLLOW)
@@ -120,7 +126,7 @@ def _probe(directory: str, name: str, *, keep: bool = False) -> _State:
         reraise_interrupt(error)
         return _State.HELD
     else:
-        if not keep:
+        if removes:
             _remove(path)
         return _State.DEAD if is_original else _State.UNKNOWN
     finally:

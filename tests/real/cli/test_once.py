@@ -121,7 +121,7 @@ def test_sigterm_interrupts_the_retries_to_record_the_result(
     command = ("sh", "-c", f"touch {runs}; exec sleep 600")
     done = run("once", "run", "report", "monday", "-d", str(workdir / "d"), "--", *command)
     interrupting.join()
-    assert done.returncode == 1 and "ran, but its result could not be recorded" in done.stderr
+    assert done.returncode == 1 and "was terminated by coord, and its result could not be recorded" in done.stderr
 
 
 def test_invalid_arguments_are_rejected(node: coord.Node, workdir: Path) -> None:

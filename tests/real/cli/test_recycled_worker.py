@@ -52,7 +52,7 @@ def test_on_one_machine(workdir):
 
 @pytest.mark.parametrize("has_key", [True, False])
 def test_on_three_machines(workdir, has_key):
-    """Without the key, the command could not reach the other members, so the member holds and releases its lock."""
+    """Without the key, the command cannot reach the other members, so it needs the next worker."""
     key = str(workdir / "key")
     output("keygen", key)
     peers = dict(zip("abc", free_addresses(), strict=False))
@@ -62,11 +62,11 @@ def test_on_three_machines(workdir, has_key):
         with coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared) as worker:
             worker.wait_ready(MAX_WAIT)
             commands = start_programs(stack, workdir / "a", workdir / "flag", COORD_KEY=key if has_key else "")
+        if not has_key:
+            stack.enter_context(coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared))
         (workdir / "flag").touch()
         others[0].lock("x").acquire(timeout=MAX_WAIT).release()
-        if not has_key:  # `once run` would wait a minute for the member, to record its result
-            stack.enter_context(coord.open("a", bind=peers["a"], data_dir=workdir / "a", **shared))
-        assert [command.wait() == 0 for command in commands] == [has_key] * 3
+        assert [command.wait() for command in commands] == [0, 0, 0]
         assert not any("Retrying" in command.errors for command in commands)
 
 
@@ -97,3 +97,13 @@ def test_the_lease_is_the_applications_even_if_its_only_member_is_still_starting
         monkeypatch.setattr(ControlClient, "call", lambda *arguments: call(*arguments) | {"quorum_ok": False})
         with join(workdir / "d") as connection:
             assert connection.node.options == options
+
+
+def test_a_terminated_program_is_not_done_even_if_it_exits_with_0(workdir):
+    job = ("once", "run", "x", "monday", "--retry", "0", "-d", str(workdir / "d"), "--")
+    with coord.open("web", data_dir=workdir / "d", registry=None, options=OPTIONS) as worker:
+        command = Process(*job, "sh", "-c", "trap 'exit 0' TERM; echo started; while :; do sleep 0.05; done")
+        command.wait_for("started")
+        assert command.end() == 0
+        assert "is not done" in command.errors
+        assert worker.config.get("coord/once/x/monday", linearizable=True)["state"] == "failed"

@@ -69,9 +69,9 @@ def test_a_forked_child_keeps_no_control_socket(host: ManyProcesses) -> None:
         output("put", "k", "two", *at)
         watching.wait_for("two")
         member.kill(signal.SIGKILL)
-        assert watching.wait() == 1
-        assert "has closed the connection" in watching.errors or "was lost" in watching.errors
         until(lambda: run("leader", *at).returncode == 0, "the other one takes commands")
+        output("put", "k", "three", *at)
+        watching.wait_for("three")  # the watch resumes only after its first connection has closed
         assert not is_gone(child)
         os.kill(child, signal.SIGKILL)
     finally:

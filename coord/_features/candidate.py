@@ -31,7 +31,7 @@ from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, In
 from coord._features.work import AsyncHook, Work, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
-from coord._platform.callbacks import check_ignored, name_of
+from coord._platform.callbacks import check_ignored, is_async, name_of
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, needs_caller
@@ -312,6 +312,8 @@ class Candidate:
         body = term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
         stacks = [stack_of(thread, None) for thread in threads if thread is not None]
+        if calls_of(term.leadership):
+            stacks.append("A leader_only function has not returned.")
         _log.error("%s: the work of %s %r %s.\n%s", member, self._noun, self.name, what, "\n".join(stacks))
 
     def _run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
@@ -563,7 +565,8 @@ class Candidate:
 
     def _finish(self, term: Term) -> None:
         """Release the lock after all work has stopped."""
-        if term.is_transferred and calls_of(term.leadership) and not term.expired:
+        if term.is_transferred and calls_of(term.leadership) and self.wanted and not term.expired:
+            retire(term.leadership)  # tells the `leader_only` calls to stop, and cancels the async ones
             self._attached_loop.later(_CALLS_SECONDS, partial(self._run_locked, self._finish, term))
             return
         with self.condition:
@@ -713,6 +716,8 @@ class Candidate:
                 _log.failure(error, "%s: a hook of election %r raised an exception", name, self.name)
             elif hook in self.revoked_hooks and not isinstance(hook, AsyncHook):
                 _log.warning("%s: sys.exit() in on_revoked of election %r does not end the process.", name, self.name)
+            elif isinstance(hook, AsyncHook) and is_async(hook.function):
+                self.warn_about_exit()
 
         call = WorkCall(self._caller, Work("election", self.name), check, report)
         try:
@@ -727,6 +732,15 @@ class Candidate:
             failed(error)
             return False
         return True
+
+    def warn_about_exit(self) -> None:
+        """Report a SystemExit on the application's thread. It propagates, as it may come from a signal handler."""
+        if (term := self.term) is not None and term.is_transferred:
+            _log.warning(
+                "%s: sys.exit() ends this process during a transfer of election %r. Return to stay a candidate.",
+                self._attached_loop.name,
+                self.name,
+            )
 
     def _monitor_stop(self, term: Term) -> None:
         """Check that the leader's work stops in time, because another candidate may now be elected."""
@@ -750,7 +764,10 @@ class Candidate:
 
     def _check_stopped(self, term: Term) -> None:
         loop, on_stuck = self._attached_loop, self._on_stuck
-        event = "the leadership was lost" if term.expired else "a transfer was requested, so the lock is kept"
+        if term.is_stuck:
+            return  # the term was transferred, and then also lost
+        term.is_stuck = True
+        event = "a transfer was requested" if term.is_transferred else "the leadership was lost"
         self._log_stuck(term, f"is still running {self._stop_timeout:g} s after {event}", loop.name)
         if on_stuck == "abort":
             logs.flush(LOG_FLUSH_SECONDS)

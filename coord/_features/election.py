@@ -377,6 +377,9 @@ class Election:
                 with working_under(term.leadership):
                     term.leadership.check()  # this process may have been paused since it was elected
                     result = check_result(fn(term.leadership, *args, **kwargs), "Election.run")
+            except SystemExit:
+                self._candidate.warn_about_exit()
+                raise
             except Exception as error:
                 if interrupt_in(error) or not (isinstance(error, LeadershipLost) or self._ended_meanwhile(term)):
                     self._finish_body(loop, term)

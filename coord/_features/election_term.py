@@ -37,6 +37,8 @@ class Term:
         self.successor = ""
         #: An operator has ended the term.
         self.is_transferred = False
+        #: The `on_stuck` action has been taken.
+        self.is_stuck = False
         #: Stops answering transfer requests.
         self.stop_answering: Callable[[], None] = lambda: None
         #: All work has stopped, and the lock is released or lost.

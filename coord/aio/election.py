@@ -26,6 +26,7 @@ from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
 from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
+from coord._platform.logs import Log
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import Cancellation, waiting_for_task
@@ -33,6 +34,8 @@ from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withd
 from coord.aio.callbacks import block_on
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
+
+_log = Log("coord.locks")
 
 T = TypeVar("T")
 Hook = TypeVar("Hook", bound=Callable[..., object])
@@ -125,12 +128,7 @@ class Election:
             lead = self.lead()
             try:
                 async with lead as leadership:
-                    with working_under(leadership):
-                        result: Any = fn(leadership)
-                        value: T = check_result(await result if isawaitable(result) else result, "Election.run")
-                    if elections.is_being_transferred(self.sync):
-                        raise LeadershipLost(f"Election {self.name!r} was transferred.")
-                    return value
+                    return await self._serve(fn, leadership)
             except LockTimeout:
                 if lead._was_elected:
                     raise
@@ -139,6 +137,20 @@ class Election:
                 if lead._was_resigned:
                     return None
                 (await self._bridge.running_loop()).check()
+
+    async def _serve(self, fn: Callable[[Leadership], Awaitable[T]], leadership: Leadership) -> T:
+        """Await `fn` for one term. After a transfer, discard its result or exception, and raise LeadershipLost."""
+        try:
+            with working_under(leadership):
+                result: Any = fn(leadership)
+                value: T = check_result(await result if isawaitable(result) else result, "Election.run")
+            if not elections.is_being_transferred(self.sync):
+                return value
+        except Exception as error:
+            if not elections.is_being_transferred(self.sync):
+                raise
+            _log.warning("The leader's function for election %r stopped with %r", self.name, error)
+        raise LeadershipLost(f"Election {self.name!r} was transferred.")
 
     async def leader(self) -> Leader | None:
         """Return the current leader, or None."""

@@ -65,7 +65,12 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
     chosen = _choose(election, leader, to)
     key = transfer_key(name, leader["token"])
     _request(store, key, name, Transfer(REQUESTED, chosen["owner"], chosen["request"], math.ceil(seconds)))
-    result = _await_result(store, key, seconds)
+    try:
+        result = _await_result(store, key, seconds)
+    except KeyboardInterrupt:
+        with suppress(*store.errors):
+            _await_result(store, key, 0.0)  # withdraws the request, unless the leader has accepted it
+        raise
 
     subject = f"The leader of election {name!r}, {previous},"
     if result is None:
@@ -81,7 +86,7 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
         )
     # The commands of one host share an owner, so only the request tells the successor from the old leader.
     is_reelected = result.owner == leader["owner"] and result.request != chosen["request"]
-    if is_reelected or not _matches(result.owner, to):
+    if is_reelected or not _matches(result.owner, to or host_of(chosen["owner"])):
         raise CoordError(
             f"Election {name!r} is now led by {shown(result.owner)}, not by the chosen candidate "
             f"{shown(chosen['owner'])}. That candidate or the old leader left during the transfer."

@@ -29,7 +29,7 @@ class Incumbent(NamedTuple):
     request: LockRequest
     #: Returns why the leader cannot step down now, or "".
     refusal: Callable[[], str]
-    #: Stops the work, and then releases the lock to the given owner. It must not block.
+    #: Stops the work, and then releases the lock to the given owner. It must be idempotent, and not block.
     step_down: Callable[[str], None]
 
 
@@ -78,10 +78,12 @@ class _Responder:
             election, _, token = key.removeprefix(TRANSFERS).rpartition("/")
             incumbent = self.incumbents.get(ELECTION + election)
             transfer = transfer_in(value_of(record))
-            if incumbent is None or transfer is None or not token.isdecimal() or key in self._answering:
+            if incumbent is None or transfer is None or not token.isdecimal():
                 continue
-            if answer := self._answer_to(transfer, int(token), incumbent):
-                self._write(key, record.revision, answer, incumbent)
+            if int(token) == incumbent.request.token and transfer.state == ACCEPTED:
+                incumbent.step_down(transfer.owner)
+            elif key not in self._answering and (answer := self._answer_to(transfer, int(token), incumbent)):
+                self._write(key, record.revision, answer)
 
     def _answer_to(self, transfer: Transfer, token: int, incumbent: Incumbent) -> Transfer | None:
         if token == incumbent.request.token and transfer.state == REQUESTED:
@@ -91,7 +93,7 @@ class _Responder:
             return transfer._replace(state=REPLACED, owner=self._caller.owner, request=incumbent.request.id)
         return None
 
-    def _write(self, key: str, revision: int, answer: Transfer, incumbent: Incumbent) -> None:
+    def _write(self, key: str, revision: int, answer: Transfer) -> None:
         def check_again() -> None:
             self._answering.discard(key)
             self.check_soon()
@@ -99,10 +101,8 @@ class _Responder:
         def done(reply: Any) -> None:
             if isinstance(reply, CoordError) or reply[0] != replies.OK:
                 self._loop.later(_RETRY_SECONDS, check_again)
-                return
-            if answer.state == ACCEPTED:
-                incumbent.step_down(answer.owner)
-            check_again()
+            else:
+                check_again()
 
         self._answering.add(key)
         arguments = (key, encode_value(answer._asdict()), False, answer.ttl * NANOSECONDS, revision)

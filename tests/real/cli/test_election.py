@@ -7,7 +7,7 @@ import logging
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -110,7 +110,7 @@ def test_a_leader_that_would_not_campaign_again_refuses(group):
 
 
 @embedded
-@pytest.mark.parametrize("style", ["hook", "run", "run that returns", "sync run"])
+@pytest.mark.parametrize("style", ["hook", "run", "run that returns", "run that fails", "sync run", "leader_only"])
 def test_other_kinds_of_work_lead_again(group, style):
     terms = []
 
@@ -119,8 +119,16 @@ def test_other_kinds_of_work_lead_again(group, style):
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
+            if style == "run that fails" and len(terms) == 1:
+                raise OSError from None
             if style != "run that returns":
                 raise
+
+    async def call_twice(function):
+        while len(terms) < 2:
+            with suppress(coord.CoordError):
+                await function()
+            await asyncio.sleep(0.05)
 
     def operate():
         until(lambda: terms)
@@ -138,6 +146,9 @@ def test_other_kinds_of_work_lead_again(group, style):
             if style == "hook":
                 election.on_elected(work)
                 running = asyncio.sleep(0, election.volunteer())
+            elif style == "leader_only":
+                election.volunteer()
+                running = call_twice(here.leader_only("job")(work))
             elif style == "sync run":
                 running = asyncio.to_thread(election.sync.run, lambda term: terms.append(term) or term.stopping.wait())
             else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import signal
 from functools import partial
 
 import pytest
@@ -111,6 +112,8 @@ def test_a_withdrawn_request_does_not_affect_a_leader_that_wakes_up(race):
     race.group.pause("a")
     with pytest.raises(NoAnswer):
         race.transfer("b", "c", 0.5)
+    with pytest.raises(KeyboardInterrupt):
+        race.transfer("b", "c", meanwhile=[partial(signal.default_int_handler, signal.SIGINT, None)])
     race.group.resume("a")
     race.group.run(30)
     assert race.terms == ["a"]
@@ -132,10 +135,11 @@ def test_old_and_malformed_requests_are_ignored(race):
     assert race.terms == ["a", "b", "a"] and current.held()
 
 
-def test_a_dead_successor_is_no_success(race):
-    race.kill("c")
-    with pytest.raises(coord.CoordError, match="led by b, not by the chosen candidate c"):
-        race.transfer("a", "c", 60)
+@pytest.mark.parametrize("to", ["b", None])
+def test_a_dead_successor_is_no_success(race, to):
+    race.kill("b")
+    with pytest.raises(coord.CoordError, match="led by c, not by the chosen candidate b"):
+        race.transfer("a", to, 60)
 
 
 @pytest.mark.parametrize(

@@ -278,7 +278,7 @@ class Candidate:
             return term.finished
         if self.wait_for(loop, lambda: term.finished, max(0.0, timeout)):
             return True
-        self._log_stuck(term, f"did not stop within {waited + timeout:g} s, so the lock is kept", loop.name)
+        self._log_stuck(term, f"did not stop within {round(waited + timeout, 2):g} s, so the lock is kept", loop.name)
         return False
 
     def leave_body(self, loop: Loop, term: Term) -> None:
@@ -768,7 +768,8 @@ class Candidate:
             return  # the term was transferred, and then also lost
         term.is_stuck = True
         event = "a transfer was requested" if term.is_transferred else "the leadership was lost"
-        self._log_stuck(term, f"is still running {self._stop_timeout:g} s after {event}", loop.name)
+        action = f', so on_stuck="abort" ends the process with status {_EXIT_STATUS}' if on_stuck == "abort" else ""
+        self._log_stuck(term, f"is still running {self._stop_timeout:g} s after {event}{action}", loop.name)
         if on_stuck == "abort":
             logs.flush(LOG_FLUSH_SECONDS)
             os._exit(_EXIT_STATUS)

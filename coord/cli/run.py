@@ -51,7 +51,7 @@ Campaign in an election, and run the command while elected, so that it runs on o
 exits or leadership is lost, campaign again. If the command ran for less than {_STEADY_SECONDS:g} s, the delay before
 the next campaign doubles, up to one minute. COORD_ELECTION, COORD_SEQUENCER and COORD_TOKEN are set in the command's
 environment. The fencing token increases with each leader. Pass it to the resources that the leader writes to, so that
-they can reject stale leaders."""
+they can reject stale leaders. `coord election transfer` moves the command to another machine, except with --once."""
 
 
 def add_parser(subparsers: Subparsers) -> None:

@@ -132,7 +132,11 @@ def _transfer(request: ControlRequest, to: str | None, timeout: float) -> str | 
         known = f"Run this command on {status.leader!r}." if status.leader else "It does not know of a leader."
         raise CommandError(f"{status.name!r} is not the leader, so it cannot transfer leadership. {known}", NOT_LEADER)
     if to is not None and to not in {member.name for member in status.members}:
-        raise CommandError(f"{to!r} is not a member of the group. `coord members` lists the members.", USAGE)
+        raise CommandError(
+            f"{to!r} is not a member of the group. `coord members` lists the members. "
+            "To move an election's leader, use `coord election transfer`.",
+            USAGE,
+        )
     try:
         request.node.cluster.transfer_leadership(to, timeout)
     except Unavailable as error:

@@ -55,10 +55,10 @@ def transfer(store: JobStore, lookup: Lookup, name: str, to: str | None, seconds
     """
     store.read(TRANSFERS, True)  # a lagging member would list an earlier leader
     election = next(iter(lookup(name)), None)
-    if election is None or (leader := election["leader"]) is None:
-        raise CoordError(
-            f"Election {name!r} has no leader. Nothing was changed. `coord election ls` lists the elections."
-        )
+    if election is None:
+        raise CoordError(f"No process takes part in an election {name!r}. `coord election ls` lists the elections.")
+    if (leader := election["leader"]) is None:
+        raise CoordError(f"Election {name!r} has no leader at the moment. Nothing was changed. Try again later.")
     previous = shown(leader["owner"])
     if to is not None and _matches(leader["owner"], to):
         return Handover(name, previous, previous, transferred=False)

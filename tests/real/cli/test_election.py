@@ -60,7 +60,7 @@ def failure(group, code, *flags):
 
 def test_hooks_hand_over_in_order_and_stay_candidates(group, caplog):
     events = []
-    assert "has no leader" in failure(group, 1)
+    assert "No process takes part" in failure(group, 1)
     for count, name in enumerate(["x-1", "x-2", "y-1"], 1):
 
         def hook(leadership, name=name):

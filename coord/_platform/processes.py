@@ -52,6 +52,7 @@ _ROWS_MORE = 256
 _FILE_BYTES_MAX = 1 << 20
 #: Indexes in /proc/PID/stat, counted after the parenthesized name. The start time is in clock ticks since boot.
 _STATE = 0
+_GROUP = 2
 _THREADS = 17
 _STARTED = 19
 #: The `host` of a process without /proc.
@@ -154,8 +155,12 @@ def _lock_of(process: ProcessIdentity) -> process_locks.Record | None:
 
 def _is_replaced_or_zombie(process: ProcessIdentity) -> bool:
     fields = _status(process.pid)
+    return int(fields[_STARTED]) != process.started or _is_zombie(fields)
+
+
+def _is_zombie(fields: list[bytes]) -> bool:
     # A process also shows as a zombie if only its main thread has exited.
-    return int(fields[_STARTED]) != process.started or (fields[_STATE] == b"Z" and int(fields[_THREADS]) <= 1)
+    return fields[_STATE] == b"Z" and int(fields[_THREADS]) <= 1
 
 
 def open_process(process: ProcessIdentity) -> int:
@@ -185,6 +190,19 @@ def may_be_alive(process: ProcessIdentity) -> bool:
     if process.host.partition("/")[0] != _host().partition("/")[0]:
         return False  # it ran before the last reboot
     return not has_exited(process)
+
+
+def has_only_zombies(group: int) -> bool:
+    """Return whether /proc shows that a process group has ended, although nobody has reaped its processes."""
+    members = []
+    with ignoring(OSError):
+        _host()  # fails unless /proc shows this pid namespace
+        for name in filter(str.isdecimal, os.listdir("/proc")):
+            with ignoring(OSError, IndexError):
+                fields = _status(int(name))
+                if int(fields[_GROUP]) == group:
+                    members.append(fields)
+    return bool(members) and all(map(_is_zombie, members))
 
 
 def _host() -> str:

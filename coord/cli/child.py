@@ -26,6 +26,7 @@ from coord._platform.child_exit import has_ended, parent_exit_hook
 from coord._platform.clock import clock
 from coord._platform.platforms import require_posix
 from coord._platform.posix import os, signal
+from coord._platform.processes import has_only_zombies
 from coord._platform.signals import available
 from coord.cli.output import Interrupted
 from coord.transports.poller import wait_readable
@@ -209,7 +210,9 @@ class Child:
                 # A zombie would count as a member of the group. The remaining processes keep the group's id reserved.
                 self._process.wait()
                 if self._signal(0):
-                    return None
+                    if not has_only_zombies(self._group):  # a container's first process may never reap orphans
+                        return None
+                    self.kill()  # in case a process was forked during that check
             else:
                 # The process group id cannot be reused until the command is reaped.
                 self.kill()

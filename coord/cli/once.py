@@ -47,7 +47,7 @@ machine, more often than the job is due. For example, call it every minute from 
     * * * * *  coord once run report "$(date -u +\\%F)" -d DIR -- send-report
 
 The job is done when the command exits with 0. It is retried after any other exit code, or if coord terminated the
-command. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN are set in the command's environment.
+command because its lock was at risk. COORD_JOB_NAME, COORD_JOB_KEY and COORD_LOCK_TOKEN are set in its environment.
 
 If the group's only member is not running, coord starts that member from DIR temporarily."""
 
@@ -144,8 +144,9 @@ class _CommandRun:
         assert self._child is not None
         failure = rules.Failure(f"exit code {code}") if code else None
         result = f"failed with exit code {code}, and" if code else "ran, but"
-        if self._child.was_terminated:
-            # Many programs exit with 0 on SIGTERM, although their work is unfinished.
+        # Many programs exit with 0 on SIGTERM, although their work is unfinished. If an operator sent the signal,
+        # exit code 0 still means done, because jobs rely on finishing within the grace period.
+        if self._child.was_terminated and (code or not self._signals.received):
             failure = failure or rules.Failure("terminated by coord")
             result = "was terminated by coord, and"
         self._store.count_run(self._period.name, time.monotonic() - self._started_at, failed=failure is not None)
@@ -224,8 +225,6 @@ def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, 
         raise
     if outcome.lost:
         complain(f"job {args.name!r} was about to lose its lock, so the command was terminated: {outcome.why}")
-    elif outcome.why and outcome.code == OK:
-        complain(f"job {args.name!r} is not done, because the command was terminated: {outcome.why}")
     return outcome.exit_code(signals)
 
 

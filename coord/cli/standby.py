@@ -42,8 +42,6 @@ from coord.options import COMMAND_MARGIN_BYTES, Options
 
 #: Prefix of the standby member's liveness lock, and of the client names of commands up to 0.4.0.
 _PREFIX = "coord-standby-"
-#: Prefix of a liveness lock that marks the client with that instance as a command.
-_COMMAND = "command-"
 #: Seconds to wait for a member that is starting or stopping.
 START_SECONDS = 30.0
 #: Seconds between two checks for workers of the application.
@@ -166,7 +164,7 @@ class _StandbyMember(HostMember):
 
 
 def _marker(owner: str) -> str:
-    return _COMMAND + owner.rpartition("~")[2]
+    return liveness.COMMAND + owner.rpartition("~")[2]
 
 
 class _StandbyHost(Host):

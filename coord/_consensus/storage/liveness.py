@@ -26,6 +26,8 @@ from coord._platform.ownership import keep_owner
 PREFIX = "alive-"
 #: The prefix of the locks of processes that run the member. All other locks belong to workers.
 _MEMBER = "member-"
+#: The prefix of a second lock, which marks the worker with that name as a `coord` command.
+COMMAND = "command-"
 #: The newest protocol version of the release whose workers leave their file empty.
 _VERSION_IF_EMPTY = 2
 #: The size of the version field, which is all that older releases read, and the maximum size of the stamp after it.
@@ -102,12 +104,14 @@ def is_held(directory: str, name: str) -> bool:
 
 def is_locked(directory: str, name: str) -> bool:
     """Return whether the lock `name` is held. An unlocked file stays, because the member needs it as proof of death."""
-    return _probe(directory, name, removes=False) is _State.HELD
+    # `_probe` assumes that a file is held if it cannot be opened, even if there is no such file.
+    return os.path.exists(f"{directory}/{PREFIX}{name}") and _probe(directory, name, removes=False) is _State.HELD
 
 
 def has_worker(directory: str) -> bool:
-    """Return whether any worker holds its lock. The files of dead workers stay, because the member needs them."""
-    workers = (name for name in _names(directory) if not name.startswith(_MEMBER))
+    """Return whether a worker of the application holds its lock. Commands do not count."""
+    names = set(_names(directory))
+    workers = (name for name in names if not name.startswith((_MEMBER, COMMAND)) and COMMAND + name not in names)
     return any(is_locked(directory, name) for name in workers)
 
 

@@ -99,11 +99,14 @@ def test_the_lease_is_the_applications_even_if_its_only_member_is_still_starting
             assert connection.node.options == options
 
 
-def test_a_terminated_program_is_not_done_even_if_it_exits_with_0(workdir):
-    job = ("once", "run", "x", "monday", "--retry", "0", "-d", str(workdir / "d"), "--")
-    with coord.open("web", data_dir=workdir / "d", registry=None, options=OPTIONS) as worker:
+@pytest.mark.parametrize(("cause", "code", "state"), [("signal", 0, "done"), ("member stops", 1, "failed")])
+def test_a_terminated_program_that_exits_with_0_is_done_only_after_a_signal(workdir, cause, code, state):
+    job = ("once", "run", "x", "monday", "-d", str(workdir / "d"), "--")
+    with coord.Node(data_dir=workdir / "d", registry=None, options=OPTIONS):
         command = Process(*job, "sh", "-c", "trap 'exit 0' TERM; echo started; while :; do sleep 0.05; done")
         command.wait_for("started")
-        assert command.end() == 0
-        assert "is not done" in command.errors
-        assert worker.config.get("coord/once/x/monday", linearizable=True)["state"] == "failed"
+        if cause == "signal":
+            command.end()
+    assert command.wait() == code
+    with coord.Node(data_dir=workdir / "d", registry=None, options=OPTIONS) as node:
+        assert node.config.get("coord/once/x/monday", linearizable=True)["state"] == state

@@ -496,3 +496,31 @@ def test_the_help_mentions_the_linux_only_guarantee() -> None:
         text = " ".join(run(*command, "--help").stdout.split())
         assert "On Linux, the kernel also kills the command" in text
         assert "Ctrl-C" in text
+
+
+#: Leaves a zombie in its process group. The zombie's parent moves to another group, and prints its own id.
+NEVER_REAPS = """
+import os, time
+if not os.fork():
+    if not os.fork():
+        os._exit(0)
+    os.setpgid(0, 0)
+    print("parent", os.getpid(), flush=True)
+time.sleep(600)
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows zombies in /proc")
+def test_a_zombie_does_not_use_up_the_grace_period(node: ScriptedNode) -> None:
+    process = Process("lock", "run", "x", "--term-grace", "500", *node.at, "--", sys.executable, "-c", NEVER_REAPS)
+    node.accept()
+    node.grant()
+    node.lease(*LONG)
+    process.wait_for("parent")
+    try:
+        process.process.send_signal(signal.SIGTERM)
+        assert node.receive() == ["release"]
+    finally:
+        os.kill(int(process.lines[0].split()[1]), signal.SIGKILL)
+    node.done()
+    assert process.wait() == 128 + signal.SIGTERM

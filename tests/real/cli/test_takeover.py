@@ -13,6 +13,7 @@ from coord._backends.control import server
 from coord._backends.control.errors import CommandError
 from coord._backends.control.protocol import DONE, ConnectionClosed
 from coord._consensus.machine.history import ChangeHistory
+from coord._consensus.storage import liveness
 from coord.cli import takeover
 from coord.cli.takeover import MemberConnection
 from coord.cli.watch_events import watch_events
@@ -124,3 +125,16 @@ def test_watch_sends_the_initial_keys_that_the_previous_member_did_not(app):
         events = watch_events(client, "k", None, True, MAX_WAIT)
         app.reload()
         assert next(events)["key"] == "k"
+
+
+def test_a_command_is_no_worker_that_would_take_over(workdir):
+    with ExitStack() as stack:
+        stack.callback(liveness.LivenessLock(str(workdir), "1").release)
+        assert takeover.has_live_worker(str(workdir))
+        stack.callback(liveness.LivenessLock(str(workdir), liveness.COMMAND + "1").release)
+        assert not takeover.has_live_worker(str(workdir))
+
+
+def test_a_failure_to_open_does_not_invent_a_worker(workdir):
+    (workdir / "file").touch()
+    assert not liveness.is_locked(str(workdir / "file"), "1")

@@ -181,6 +181,7 @@ CALLBACKS = {
 #: The result matters, but the function is called in the background.
 BACKGROUND = {
     "Node(healthcheck)": healthcheck(coord.Node),
+    "from_env(healthcheck)": healthcheck(partial(coord.from_env, data_dir="data")),
     "open(healthcheck)": healthcheck(partial(coord.open, data_dir="data")),
     "Transactions.register(connect)": connect,
     "Transactions.register(work)": work,
@@ -277,6 +278,7 @@ AWAITED = {
     "aio.Election.on_revoked(fn)": partial(async_hook, "on_revoked"),
     "aio.Election.run(fn)": lambda node, fn, called: node.election("e").run(fn),
     "aio.Node(healthcheck)": partial(async_healthcheck, coord.aio.Node),
+    "aio.from_env(healthcheck)": partial(async_healthcheck, partial(coord.aio.from_env, data_dir="data")),
     "aio.open(healthcheck)": partial(async_healthcheck, partial(coord.aio.open, data_dir="data")),
     "aio.Party.watch(callback)": lambda node, fn, called: node.party("p").watch(fn),
     "aio.Register.update(fn)": lambda node, fn, called: node.register("r").update(fn),

@@ -46,7 +46,7 @@ class Health(ABC):
 
     _backend = "members"
 
-    def __init__(self, caller: Caller, group: str, host: Callable[[], LocalHost]) -> None:
+    def __init__(self, caller: Caller, group: str, host: Callable[[], LocalHost] = LocalHost) -> None:
         self._caller = caller
         self._group = group
         self._host = host

@@ -100,13 +100,14 @@ def test_the_lease_is_the_applications_even_if_its_only_member_is_still_starting
 
 
 @pytest.mark.parametrize(("cause", "code", "state"), [("signal", 0, "done"), ("member stops", 1, "failed")])
-def test_a_terminated_program_that_exits_with_0_is_done_only_after_a_signal(workdir, cause, code, state):
+def test_a_terminated_program_that_exits_with_0_is_done_only_after_a_signal(workdir, monkeypatch, cause, code, state):
     job = ("once", "run", "x", "monday", "-d", str(workdir / "d"), "--")
-    with coord.Node(data_dir=workdir / "d", registry=None, options=OPTIONS):
+    with coord.Node(data_dir=workdir / "d", registry=None, options=OPTIONS) as node:
         command = Process(*job, "sh", "-c", "trap 'exit 0' TERM; echo started; while :; do sleep 0.05; done")
         command.wait_for("started")
         if cause == "signal":
             command.end()
-    assert command.wait() == code
-    with coord.Node(data_dir=workdir / "d", registry=None, options=OPTIONS) as node:
+        else:
+            monkeypatch.setattr("coord._backends.control.held_locks.CommandHolds.ending", True)
+        assert command.wait() == code
         assert node.config.get("coord/once/x/monday", linearizable=True)["state"] == state

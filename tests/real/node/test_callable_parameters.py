@@ -300,7 +300,7 @@ WRAPPERS = {
     "aio.Coordinator.wrap_work(wrapper)": coord.aio.Coordinator,
 }
 #: Only coord calls these.
-INTERNAL = re.compile(r"(aio\.)?(Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
+INTERNAL = re.compile(r"(aio\.)?(Health|Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
 
 
 @pytest.fixture

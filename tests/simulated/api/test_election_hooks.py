@@ -164,19 +164,20 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     assert "ZeroDivisionError: the first time" in caplog.text
 
 
-def test_an_exception_in_on_revoked_blocks_nothing(group: Group) -> None:
+@pytest.mark.parametrize(("error", "failures"), [(BaseException, 1), (SystemExit, 0)])
+def test_an_exception_in_on_revoked_blocks_nothing(group: Group, error: type[BaseException], failures: int) -> None:
     election, called = group["a"].election("job"), []
 
     @election.on_revoked
     def fail(leadership: Leadership, reason: str) -> None:
-        raise SystemExit(1)
+        raise error
 
     election.on_revoked(lambda leadership, reason: called.append(reason))
     election.volunteer()
     group.wait_until(lambda: election.is_leader)
     assert election.resign()
     assert called == ["resigned"]
-    assert election.failures == 1
+    assert election.failures == failures
     with group["b"].election("job").lead(timeout=1.0):
         assert not election.is_leader
 

@@ -79,7 +79,6 @@ def test_work_never_overlaps(seed):
     with Group(virtual=True, seed=seed, delay=0.01) as group:
         race = Race(group, seed)
         choice = race.random.choice
-        successes = []
 
         def attempt(through, *meanwhile):
             to = choice([None, *group.names])
@@ -91,7 +90,6 @@ def test_work_never_overlaps(seed):
             assert to in (None, handover.leader)
             if handover.transferred:
                 assert handover.leader in race.terms[earlier:]
-                successes.append(handover)
 
         for _ in range(12):
             operator, rival, victim = race.random.sample(group.names, 3)
@@ -103,9 +101,10 @@ def test_work_never_overlaps(seed):
                 group.restart(victim)
                 race.campaign(victim)
             group.wait_until(lambda: race.working, 60)
-        assert successes and not race.overlaps
         group.wait_until(lambda: not group["a"].config.keys(TRANSFERS), 60)
         assert len(list_elections(caller_of(group["a"]), "job", 10)[0]["candidates"]) == 2
+        assert race.transfer("a", None).leader == race.terms[-1] != race.terms[-2]
+        assert not race.overlaps
 
 
 def test_a_withdrawn_request_does_not_affect_a_leader_that_wakes_up(race):

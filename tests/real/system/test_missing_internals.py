@@ -145,7 +145,9 @@ def test_a_time_limit_without_stacks(here, monkeypatch):
 
 def test_stuck_work_without_stacks(here, monkeypatch, caplog):
     monkeypatch.delattr(sys, "_current_frames")
-    term = SimpleNamespace(body=SimpleNamespace(thread=threading.current_thread()))
+    term = SimpleNamespace(
+        leadership=SimpleNamespace(_calls=set()), body=SimpleNamespace(thread=threading.current_thread())
+    )
     here.election("x")._candidate._log_stuck(term, "is stuck", "member")
     until(lambda: "The stack is unavailable" in caplog.text)
 

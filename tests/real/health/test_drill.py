@@ -144,15 +144,21 @@ def check_listings(hosts, name, event):
         reply = hosts.status(name)
         return listed(reply), reply.get("failure_tolerance"), reply.get("quorum_ok"), event.remedy in json.dumps(reply)
 
+    def logged():
+        active = hosts.logged(name)
+        if tolerance is None:  # without a leader, a host cannot know whether an earlier problem has cleared
+            return active & event.problems
+        # A member that restarts slowly is down before it is refused. Both problems clear only when it is healthy.
+        troubled = {problem.partition(": ")[2] for problem in event.problems} & set(NAMES)
+        return {one for one in active if one in event.problems or one.partition(": ")[2] not in troubled}
+
     tolerance = None if name == event.outcast else event.tolerance
     can_commit = tolerance is not None and tolerance >= 0
     kinds = {problem.partition(":")[0] for problem in event.problems}
     eventually(status, (event.problems, tolerance, can_commit, True), f"the status on {name}")
     eventually(lambda: listed(json.loads(hosts.get(name, "report.json")[1] or "{}")), event.problems, f"{name}'s page")
     eventually(lambda: hosts.exported_kinds(name), kinds, f"the metric on {name}")
-    # Without a leader, a host cannot know whether an earlier problem has cleared.
-    relevant = event.problems.intersection if tolerance is None else set
-    eventually(lambda: relevant(hosts.logged(name)), event.problems, f"the log on {name}")
+    eventually(logged, event.problems, f"the log on {name}")
     assert hosts.get(name, "livez")[0] == 200
     if not can_commit or name != "web-3":
         eventually(lambda: hosts.get(name, "readyz")[0], 200 if can_commit else 503, f"/readyz on {name}")

@@ -27,8 +27,8 @@ def find_problems(
     outdated: why the report or `jobs` may be out of date.
     """
     found = [*_of_group(report, outdated), *work_problems(report, jobs, unserved)]
-    if why_outdated(report):  # the other hosts may be running every schedule on time
-        found = [problem for problem in found if problem.kind != "overdue"]
+    if why_outdated(report):  # the other hosts may be running every schedule and election
+        found = [problem for problem in found if problem.kind not in ("overdue", "no candidate")]
     return sorted(found, key=lambda problem: (problem.severity != CRITICAL, KINDS.index(problem.kind)))
 
 

@@ -187,3 +187,9 @@ def test_a_run_that_may_be_waiting_for_its_turn_is_not_overdue(period, late, kin
 def test_the_manual_lists_each_kind_once():
     tables = (ROOT / "docs/operations/problems.md").read_text(encoding="utf-8").partition("\n## ")[2]
     assert sorted(re.findall(r"^\| `(.*?)` \|", tables, re.MULTILINE)) == sorted(KINDS)
+
+
+def test_a_host_with_an_outdated_copy_reports_no_missing_candidates():
+    report = {"group": "g", "node": "a", "vacant_elections": [{"name": "leader", "vacant": 100.0}]}
+    assert [problem.kind for problem in find_problems(report, {})] == ["no candidate"]
+    assert [problem.kind for problem in find_problems(report | {"quorum_ok": False}, {})] == ["quorum"]

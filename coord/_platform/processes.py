@@ -193,7 +193,7 @@ def may_be_alive(process: ProcessIdentity) -> bool:
 
 
 def has_only_zombies(group: int) -> bool:
-    """Return whether /proc shows that a process group has ended, although nobody has reaped its processes."""
+    """Return whether /proc shows that a process group has ended, although its processes have not been reaped."""
     members = []
     with ignoring(OSError):
         _host()  # fails unless /proc shows this pid namespace

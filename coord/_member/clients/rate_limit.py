@@ -41,6 +41,10 @@ class TokenBucket:
         self._left -= tokens
         return True
 
+    def charge(self, tokens: int) -> None:
+        """Take `tokens` from the bucket, even if it is empty."""
+        self._left -= tokens
+
     def is_new(self, now: float) -> bool:
         """Return whether the bucket is full and no frame is queued, which makes it equivalent to a new bucket."""
         return not self.waiting and self._left + (now - self._at) * FRAMES_PER_SECOND >= BURST_FRAMES
@@ -74,7 +78,7 @@ class RateLimiter:
 
     def penalize(self, now: float, route: bytes) -> None:
         """Charge a connection for an admitted frame that turned out to be corrupt or forged."""
-        self._buckets.setdefault(route, TokenBucket(now)).take(now, BAD_FRAME)
+        self._buckets.setdefault(route, TokenBucket(now)).charge(BAD_FRAME)
 
     def due(self) -> float:
         """Return the time at which `ready` should next be called."""

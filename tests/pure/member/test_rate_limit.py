@@ -59,6 +59,13 @@ def test_long_and_bad_frames_count_as_several() -> None:
     assert not admission.admit(0.0, b"b", b"x")
 
 
+def test_a_bad_frame_is_charged_even_if_it_took_the_last_token() -> None:
+    admission = RateLimiter()
+    assert all(admission.admit(0.0, b"a", b"x") for _ in range(BURST_FRAMES))
+    admission.penalize(0.0, b"a")
+    assert not admission.admit((BAD_FRAME - 1) / FRAMES_PER_SECOND, b"a", b"x")
+
+
 def test_what_waits_is_bounded() -> None:
     admission = RateLimiter()
     found = [admission.admit(0.0, b"a", b"x") for _ in range(BURST_FRAMES + WAITING_MAX + 3)]

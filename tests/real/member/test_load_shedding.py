@@ -39,6 +39,7 @@ from coord._consensus.wire.client_messages import (
 from coord._consensus.wire.peer_messages import Keepalives
 from coord._member.clients import rate_limit
 from coord._member.clients.service import Service
+from coord._platform.clock import clock
 from coord.options import KIB, MIB
 from support.node_group import QUICK, Group
 from support.raw_client import RawClient
@@ -228,10 +229,13 @@ def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, member
         until(lambda: counters.frames_dropped[reason] == 1, reason)  # noqa: B023
     assert client.query(member, "status").value[0] == member, "an honest question is not answered any more"
     service = service_of(three, member)
+    started_at = clock()
     while not service.shed["flood"]:
         client.send_frame(member, good[:-1])
-    # Each counts as many good ones, so it is soon not listened to any more; for a while.
-    assert counters.frames_dropped["length"] < 1000
+    # Each bad frame costs many tokens. The bucket refills meanwhile, so a slow machine reads more of them.
+    read = counters.frames_dropped["length"]
+    tokens = rate_limit.BURST_FRAMES + (clock() - started_at + 1) * rate_limit.FRAMES_PER_SECOND
+    assert read * rate_limit.BAD_FRAME < tokens
     while not client.all(QueryResponse):
         client.send(member, QueryRequest(7, "status"))
         client.poll(0.01)

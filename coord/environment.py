@@ -18,14 +18,15 @@ from coord._backends.stores import store_of
 from coord._client.loop import Loop
 from coord._consensus.security.keys import Keys, check_keys
 from coord._features.calls.caller import CallerVar, HasCaller, caller_of
-from coord._features.calls.serving import Serving
 from coord._features.coordinator import Coordinator, backend_of
 from coord._features.healthcheck import watch_health
-from coord._platform import frameworks, setting_warnings, shutdown, variables
+from coord._platform import setting_warnings, variables
 from coord._platform.callbacks import check_sync
 from coord._platform.logs import Log, warn_in_test
 from coord._platform.paths import expand_path
 from coord._platform.strings import plain
+from coord._process import frameworks, shutdown
+from coord._process.coordinators.serving import Serving
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset

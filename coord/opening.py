@@ -12,9 +12,10 @@ from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, bounded_timeout
-from coord._platform import setting_warnings, shutdown
+from coord._platform import setting_warnings
 from coord._platform.callbacks import check_sync
 from coord._platform.strings import plain
+from coord._process import shutdown
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset

@@ -29,15 +29,16 @@ from coord._consensus.wire.frame import Identity, sender_name
 from coord._consensus.wire.owner_names import tagged
 from coord._features import finishing
 from coord._features.calls.caller import caller_of
-from coord._features.calls.lifecycle import Lifecycle
 from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
 from coord._features.local_leader import LocalHost, mark_candidate
-from coord._platform import forks, shutdown, startups
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.strings import shortened
+from coord._process import shutdown, startups
+from coord._process.coordinators.lifecycle import Lifecycle
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics.default_registry import Registry, Unset

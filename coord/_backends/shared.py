@@ -24,12 +24,12 @@ from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
 from coord._features.healthcheck import watch_health
 from coord._features.local_leader import LocalHost
-from coord._platform import shutdown
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.paths import expand_path
 from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
+from coord._process import shutdown
 from coord.errors import ConfigurationError, CoordError
 from coord.health import Health, WorkerHealth
 from coord.metrics.export import expose, parse_metrics_address

@@ -28,7 +28,7 @@ from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._client.shared_thread import Guest, Iterations, share
 from coord._client.wakeups import Wakeups
-from coord._platform import logs, uwsgi
+from coord._platform import logs
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_switch_interval
@@ -48,6 +48,7 @@ from coord._platform.threads import (
     start_thread,
     wait_for,
 )
+from coord._process import server
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.transports.base import Transport
 from coord.transports.dialer import Dialer
@@ -192,10 +193,9 @@ class Loop:
         """Start the thread, and wait until the engine is running. Raise any startup error, or Unavailable on
         timeout."""
         refuse_eventlet()
-        uwsgi.check_threads()
         timeout = max(timeout, RESPONSE_SECONDS)
         deadline = self.clock() + timeout
-        with uwsgi.reload_signal_blocked():
+        with server.starting_threads():
             start_thread(self._thread, deadline)
         try:
             if not self._ready.wait(max(0.0, deadline - self.clock())):

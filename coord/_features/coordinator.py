@@ -38,7 +38,8 @@ from coord._features.transactions.retry import run_transaction
 from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
 from coord._features.work import Wrapper, add_wrapper
-from coord._platform import forks, uwsgi
+from coord._platform import forks
+from coord._process import server
 from coord.errors import ClosedError, ConfigurationError
 from coord.health import Health
 from coord.options import Options
@@ -140,7 +141,7 @@ class Coordinator:
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
         if self._caller.loop is None or self._caller.starter is not None:
-            with uwsgi.scoped_start():
+            with server.scoped_start():
                 self.start()
         self._caller.running_loop().check()
         return self

@@ -15,7 +15,7 @@ from coord._features.election_term import Term
 from coord._features.jobs.timer import TIMER
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
-from coord._platform.shutdown import STOP_SECONDS, grace_seconds
+from coord._process.shutdown import STOP_SECONDS, grace_seconds
 
 _log = Log("coord.jobs")
 

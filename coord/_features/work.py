@@ -15,9 +15,10 @@ from typing import Any, Literal, TypeVar
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.held_work import NotStarted
-from coord._platform import logs, shutdown
+from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
 from coord._platform.threads import is_awaited
+from coord._process import shutdown
 
 
 @dataclass(slots=True, frozen=True)

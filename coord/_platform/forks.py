@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from coord._platform import gil, uwsgi
+from coord._platform import gil
 from coord._platform.modules import imported
 
 T = TypeVar("T")
@@ -36,6 +36,18 @@ class ForkAware(Protocol):
     """An object with resources that a forked child must release."""
 
     def _release_in_child(self) -> None: ...
+
+
+class Embedder(Protocol):
+    """A program that may run this interpreter, and fork it from C."""
+
+    def is_host(self) -> bool: ...
+    def forks_without_hooks(self) -> bool: ...
+    def after_fork(self, function: Callable[[], None]) -> None: ...
+
+
+#: Set by `coord._process`, which knows the servers.
+embedder: Embedder | None = None
 
 
 class WeakOrderedSet(Generic[T]):
@@ -127,7 +139,8 @@ def install_hooks() -> None:
         register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
         )
-        uwsgi.after_fork(run_missed_hooks)
+        if embedder is not None:
+            embedder.after_fork(run_missed_hooks)
 
 
 def after_fork(function: Callable[[], None]) -> None:
@@ -140,7 +153,7 @@ def run_missed_hooks() -> None:
     """Run coord's fork hooks if C code has forked this process without Python's, which uWSGI does by default."""
     if not _hooks_installed or _pid == os.getpid():
         return
-    if not uwsgi.is_host():  # coord has no threads in a master that forks in this way
+    if embedder is None or not embedder.is_host():  # coord has no threads in a master that forks in this way
         _reinitialize_interpreter()
     if _pid != os.getpid():
         _after_fork_in_child()

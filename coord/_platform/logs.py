@@ -21,7 +21,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from types import TracebackType
 
-from coord._platform import uwsgi
+from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import ignoring, interrupt_in
 from coord._platform.strings import printable, printable_lines
@@ -196,7 +196,7 @@ class _Writer:
         if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
             self.busy_since = time.monotonic()
             with suppress(RuntimeError):
-                if not uwsgi.forks_without_hooks():
+                if forks.embedder is None or not forks.embedder.forks_without_hooks():
                     _thread.start_new_thread(self._write, (self._writing,))
                     return
             # Without a thread, risk a slow handler. Otherwise even the reports of the thread limit would be lost.

@@ -44,6 +44,7 @@ MOVED = {
     "security": "_consensus.security",
     "storage": "_consensus.storage",
     "system": "_platform",
+    "system.shutdown": "_process.shutdown",
     "transactions": "_features.transactions",
     "wire": "_consensus.wire",
     # 0.1.0: the modules that its manual or its pickles name

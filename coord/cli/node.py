@@ -20,9 +20,9 @@ from coord._backends.control.errors import FAILED, OK
 from coord._backends.member import take_commands_at
 from coord._backends.settings import Settings
 from coord._consensus.security.keys import Keys
-from coord._platform.shutdown import LEAVE_SECONDS
 from coord._platform.signals import TERMINATION
 from coord._platform.threads import SIGNAL_CHECK_SECONDS
+from coord._process.shutdown import LEAVE_SECONDS
 from coord.cli.output import complain, printable
 from coord.cli.settings import add_arguments, settings_of
 from coord.cli.subparsers import Subparsers

@@ -19,12 +19,13 @@ from inspect import isawaitable
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
-from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
-from coord._platform import forks, frameworks, green_threads, logs
+from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
-from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.signals import TERMINATION, die_of
+from coord._process import frameworks
+from coord._process.coordinators.serving import Evidence
+from coord._process.shutdown import FINISH_SECONDS
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
 from coord.cli.flags import seconds

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import signal
-
 import coord.aio
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.calls.serving import Evidence
 from coord._features.coordinator import Coordinator
-from coord._platform import frameworks, uwsgi
 from coord._platform.logs import Log
+from coord._process import frameworks, server
+from coord._process.coordinators.serving import Evidence
 
 _log = Log("coord.host")
 
@@ -40,7 +38,7 @@ def check_sigterm(caller: Caller) -> None:
     """Warn if SIGTERM kills this worker immediately, as under waitress and Hypercorn."""
     if not caller.declares_work or caller.serving.wanted is False or frameworks.is_test_run():
         return
-    if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL and not uwsgi.is_host():  # uWSGI's handler is in C
+    if not server.handles_sigterm():
         _log.warning(
             "%s runs background work in a process that does not handle SIGTERM, so a shutdown may interrupt that work. "
             "Set COORD_SERVE=0 for the server, and run `coord worker` beside it. If the server has only one process, "

@@ -16,8 +16,9 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from coord._features.calls.caller import Caller
-from coord._features.calls.serving import Evidence
-from coord._platform import delayed, forks, frameworks, gunicorn, modules, uwsgi
+from coord._platform import forks, modules
+from coord._process import delayed, frameworks, server
+from coord._process.coordinators.serving import Evidence
 from coord.contrib._plugin import check_sigterm, serve_in_background
 
 #: Seconds between two checks of whether the server has loaded the application.
@@ -54,19 +55,19 @@ def serve_in_forked_workers(caller: Caller) -> None:
 
     Raises ConfigurationError if uWSGI runs no threads.
     """
-    uwsgi.check_thread_support()
-    if not uwsgi.is_worker() and not gunicorn.is_worker():  # a worker's children inherit uWSGI's worker id
+    server.check_thread_support()
+    if not server.is_worker():  # a worker's children inherit uWSGI's worker id
         _loaded_in[caller] = os.getpid()
         forks.after_fork(_after_fork)
 
 
 def _after_fork() -> None:
     def serve_if_worker(caller: Caller) -> None:
-        if uwsgi.is_worker() or gunicorn.is_worker():
+        if server.is_worker():
             _wait_and_serve(caller, [], 0.0)
 
     for caller, pid in list(_loaded_in.items()):
-        if pid == os.getppid() and (uwsgi.is_host() or gunicorn.is_host()):
+        if pid == os.getppid() and server.is_recognized():
             delayed.call_later(forks.SETTLE_SECONDS, partial(serve_if_worker, caller))
 
 

@@ -15,10 +15,10 @@ from inspect import isawaitable
 from typing import Any
 
 from coord._features.calls.caller import Caller, caller_of
-from coord._features.calls.serving import Evidence
-from coord._platform import frameworks
 from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log, warn_in_test
+from coord._process import frameworks
+from coord._process.coordinators.serving import Evidence
 from coord.aio.bridge import bind_handles, bridge_of
 from coord.contrib._asgi_lifespan import Application as Application
 from coord.contrib._asgi_lifespan import Relay, Steps

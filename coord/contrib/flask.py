@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 from flask import Blueprint, current_app, request
 
 from coord._features.calls.caller import caller_of
-from coord._platform import forks, frameworks, gunicorn, uwsgi
+from coord._platform import forks
+from coord._process import frameworks, server
 from coord.contrib._mount import PAGES, REFUSED, Mount, check_authorize, routed, user_in
 from coord.contrib._plugin import Handle, restartable
 from coord.contrib._wsgi_start import (
@@ -111,8 +112,7 @@ def dashboard(here: Handle, *, authorize: Callable[[Any], str | bool | None], se
 
 def _is_server() -> bool:
     return (
-        gunicorn.is_worker()
-        or uwsgi.handles_requests()
+        server.handles_requests()
         or frameworks.flask_command() == "run"
         or _GRANIAN in (multiprocessing.current_process().name, threading.current_thread().name)
     )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from coord._platform import frameworks
+from coord._process import frameworks
 
 if TYPE_CHECKING:
     from coord.node import Node

@@ -20,7 +20,7 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.wire.frame import Identity
 from coord._features.coordinator import set_backend
-from coord._platform import shutdown
+from coord._process import shutdown
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from coord._client.loop import Loop
-from coord._platform import shutdown
+from coord._process import shutdown
 
 #: Seconds within which a stopped thread or process must have ended.
 GRACE_SECONDS = 30.0

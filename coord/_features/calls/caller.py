@@ -21,12 +21,12 @@ from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
 from coord._features.calls import steps
 from coord._features.calls.config_writes import check_max_age, check_revision
-from coord._features.calls.serving import Serving
 from coord._features.calls.status import Status
 from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
+from coord._process.coordinators.serving import Serving
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.options import Options
 
@@ -65,7 +65,7 @@ class _Diagnosing(Protocol):
 
 
 class Starter(Protocol):
-    """Starts a restartable coordinator. See `coord._features.calls.lifecycle`."""
+    """Starts a restartable coordinator. See `coord._process.coordinators.lifecycle`."""
 
     def start_if_waiting(self, seconds: float) -> bool:
         """Start the coordinator if it is waiting for its first use, and wait up to `seconds` until it is running.
@@ -204,7 +204,7 @@ class Caller:
 
         activity: names the work, such as "election 'leader'", if it must run even when the application makes no calls.
             A forked child attaches in the background for such work.
-        served: the work runs only in a process that serves. See `coord._features.calls.serving`.
+        served: the work runs only in a process that serves. See `coord._process.coordinators.serving`.
         """
         self.declares_work |= served
         if self.loop is not None and not self.start_pending:

@@ -21,8 +21,8 @@ from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import gate_notice, has_outage
 from coord._features.work import Work, WorkCall
-from coord._platform.gunicorn import recycling_postponed
 from coord._platform.logs import Log
+from coord._process.server import recycling_postponed
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 
 _log = Log("coord.jobs")

@@ -21,9 +21,9 @@ from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.presence import Roster
 from coord._features.jobs.records import retry_path
 from coord._features.jobs.rules import Trigger
-from coord._platform.gunicorn import admits_run, is_due_for_recycling
 from coord._platform.logs import Log
 from coord._platform.threads import Task
+from coord._process.server import admits_run, is_due_for_recycling
 
 _log = Log("coord.jobs")
 

@@ -26,7 +26,8 @@ import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.lock import BEFORE_RELEASE
-from coord._platform import forks, frameworks
+from coord._platform import forks
+from coord._process import frameworks
 from coord.contrib import asgi
 from coord.contrib._wsgi_start import REQUEST_SECONDS, on_request, serve_in_forked_workers, serve_once_loaded
 from coord.contrib.django._atomic import AtomicCheck, record_connection

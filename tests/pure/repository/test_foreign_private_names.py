@@ -20,7 +20,7 @@ PARTICIPANTS = "coord/_features/transactions/participants"
 #: The private names in each file, each with the one function or class that may use it.
 LISTED = {
     "coord/contrib/django/_connections.py": {"_connection_pools": "forget_pools"},
-    "coord/_platform/frameworks.py": {
+    "coord/_process/frameworks.py": {
         "_target": "_target_module",
         "_inheriting": "_is_importing_main",
     },
@@ -33,7 +33,7 @@ LISTED = {
         "_on_connect_isolation_level": "is_autocommit",
     },
     "coord/_features/transactions/pools.py": {"_pool": "_psycopg_pool_of", "_rused": "_has_lent"},
-    "coord/_platform/exit_threads.py": {
+    "coord/_process/exit_threads.py": {
         "_register_atexit": "before_executors_close",
         "_threads_wakeups": "_is_idle_executor",
         "_threads_queues": "_is_idle_executor",

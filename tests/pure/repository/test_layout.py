@@ -342,6 +342,11 @@ def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
     assert link.resolve() == ROOT / name
 
 
+def test_other_packages_reach_a_server_only_through_its_interface() -> None:
+    servers = {"coord._process.gunicorn", "coord._process.uwsgi"}
+    assert {name.split(".")[1] for name, path in SOURCES.items() if imports(path) & servers} == {"_process"}
+
+
 def test_only_the_platform_layer_locks_files() -> None:
     found = [name for name, path in SOURCES.items() if re.search(r"\.(flock|lockf)\(", path.read_text("utf-8"))]
     assert found == ["coord._platform.posix_files"]

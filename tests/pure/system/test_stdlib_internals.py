@@ -10,7 +10,8 @@ from contextlib import AsyncExitStack, ExitStack, nullcontext
 
 import pytest
 
-from coord._platform import exit_threads, scopes
+from coord._platform import scopes
+from coord._process import exit_threads
 from coord.cli import completion
 from coord.cli.parser import actions_of
 from support.internals import relies_on

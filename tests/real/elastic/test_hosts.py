@@ -204,9 +204,9 @@ def test_a_node_follows_a_group_whose_other_members_are_all_replaced(hosts: Host
 
 
 SCRIPT = """
-import sys, coord, coord._platform.shutdown
-coord._platform.shutdown._EXIT_SECONDS = 0.0
-coord._platform.shutdown.LEAVE_SECONDS = 60.0
+import sys, coord, coord._process.shutdown
+coord._process.shutdown._EXIT_SECONDS = 0.0
+coord._process.shutdown.LEAVE_SECONDS = 60.0
 here = coord.open("c", **{arguments!r}, options=coord.{options!r}, mode="thread", stop_on_sigterm=True, timeout=60)
 sys.stdin.read()
 """

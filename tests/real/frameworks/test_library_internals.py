@@ -16,7 +16,7 @@ import billiard.pool
 import pytest
 from prometheus_client import CollectorRegistry, Counter
 
-from coord._platform import frameworks
+from coord._process import frameworks
 from coord.metrics import collector
 from coord.transports import link
 from support.checkout import search_path
@@ -119,7 +119,7 @@ def check_tooz():
 
 SPAWN = """
 from multiprocessing import current_process, get_context
-from coord._platform.frameworks import _is_importing_main, _target_module
+from coord._process.frameworks import _is_importing_main, _target_module
 
 on_import = _is_importing_main(current_process())
 

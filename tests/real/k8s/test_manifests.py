@@ -9,7 +9,7 @@ import pytest
 
 pytest.importorskip("yaml")
 
-from coord._platform import shutdown
+from coord._process import shutdown
 from k8s import guide, isolation
 from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
 

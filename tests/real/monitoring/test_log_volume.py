@@ -11,8 +11,9 @@ import pytest
 
 import coord
 from coord._client.outage import Outage
-from coord._features.calls import outage_monitor, serving
+from coord._features.calls import outage_monitor
 from coord._platform import logs
+from coord._process.coordinators import serving
 from frameworks.conftest import directory  # noqa: F401
 from frameworks.server import run
 from support.pages import without_load_warnings

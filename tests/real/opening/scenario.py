@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from coord._features.calls import lifecycle
+from coord._process.coordinators import lifecycle
 from support.waiting import MAX_WAIT
 
 SCENARIOS: dict[str, Callable[[], None]] = {}

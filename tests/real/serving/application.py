@@ -6,7 +6,7 @@ import sys
 import time
 
 import coord
-from coord._features.calls import serving
+from coord._process.coordinators import serving
 from serving.notes import DATA, note
 
 # On a busy machine, the workers may take longer to start than a master normally waits for them.

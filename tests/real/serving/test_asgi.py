@@ -12,7 +12,7 @@ from starlette.applications import Starlette
 import coord
 import coord.testing
 from coord._features.calls.caller import caller_of
-from coord._platform import frameworks
+from coord._process import frameworks
 from coord.contrib import asgi
 from serving.test_rules import declare
 from support.waiting import until

@@ -10,8 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.calls import serving
-from coord._platform import frameworks
+from coord._process import frameworks
+from coord._process.coordinators import serving
 from serving.test_rules import declare, script
 from support.waiting import MAX_WAIT, until
 
@@ -69,7 +69,7 @@ def test_the_variable_overrides_start(here, monkeypatch, caplog):
 CHILD = """
 import logging, multiprocessing, os, sys, threading
 import coord
-from coord._features.calls import serving
+from coord._process.coordinators import serving
 
 serving.UNSERVED_SECONDS = 0.3
 here, reported = coord.from_env(data_dir="data"), threading.Event()

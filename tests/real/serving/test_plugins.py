@@ -10,10 +10,10 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
-from coord._platform import frameworks
+from coord._process import frameworks
+from coord._process.coordinators import serving
 from coord.contrib import asgi, wsgi
 from frameworks.server import Server
 from serving.test_rules import declare
@@ -124,7 +124,7 @@ def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
         finally:
             steps.append("ended")
 
-    monkeypatch.setattr("coord._platform.startups.FINISH_SECONDS", 0.0)  # the first stop gives up waiting
+    monkeypatch.setattr("coord._process.startups.FINISH_SECONDS", 0.0)  # the first stop gives up waiting
     monkeypatch.setattr(backend, "begin_run", slow_begin_run)
     monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
     ran, lifespan = declare(here), asgi.lifespan(here)

@@ -11,7 +11,8 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from coord._platform import frameworks, gunicorn, instances, modules, uwsgi
+from coord._platform import modules
+from coord._process import frameworks, gunicorn, instances, uwsgi
 from coord.contrib import _wsgi_start, wsgi
 from frameworks.server import run
 from serving.test_rules import declare, script
@@ -149,7 +150,7 @@ def test_only_a_running_reloader_makes_a_supervisor(directory):
     source = """
 import subprocess, werkzeug.serving
 import werkzeug._reloader  # as Flask-SocketIO does
-from coord._platform import frameworks
+from coord._process import frameworks
 
 def report(*arguments, **keywords):
     print(getattr(frameworks.role(), "kind", None))
@@ -170,7 +171,7 @@ def test_a_test_that_calls_the_applications_real_group_is_warned(directory, monk
 
 APPLICATION = """
 import coord, coord.contrib.wsgi
-from coord._features.calls import serving
+from coord._process.coordinators import serving
 
 serving.UNSERVED_SECONDS = 0.1
 here = coord.from_env(data_dir="real")

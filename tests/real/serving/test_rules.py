@@ -11,9 +11,9 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from coord._features.calls import serving
 from coord._features.calls.caller import caller_of
-from coord._platform import frameworks, gunicorn
+from coord._process import frameworks, gunicorn
+from coord._process.coordinators import serving
 from frameworks.server import run
 from support.waiting import until
 
@@ -170,7 +170,8 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
 DURING_IMPORT = """
 import importlib, sys, types
 from coord._client.loop import Loop
-from coord._platform import exit_threads, forks, frameworks, green_threads, shutdown
+from coord._platform import forks, green_threads
+from coord._process import exit_threads, frameworks, shutdown
 
 def inspect(frame, event, argument):
     if frame.f_code.co_name != "<module>" or frame.f_globals.get("__name__") not in names:

@@ -12,7 +12,7 @@ from support.waiting import LONG_WAIT
 BEGIN = """
 import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord
-from coord._platform import exit_threads, shutdown
+from coord._process import exit_threads, shutdown
 shutdown.FINISH_SECONDS = 100.0
 started = threading.Event()
 

@@ -12,7 +12,7 @@ import coord
 from coord._backends.client import ClientBackend
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
-from coord._platform import startups
+from coord._process import startups
 from support.waiting import MAX_WAIT, until
 
 #: For each state and event: the error, if any, and the next state. "-" keeps the state. An "abort" is a start during

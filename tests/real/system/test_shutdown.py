@@ -17,8 +17,8 @@ from support.fork_server import run_forked
 #: The raised shutdown timeout allows for a slow machine.
 BEGIN = """
 import os, signal, sys, threading, time
-import coord, coord._platform.shutdown
-coord._platform.shutdown._EXIT_SECONDS = 60.0
+import coord, coord._process.shutdown
+coord._process.shutdown._EXIT_SECONDS = 60.0
 options = coord.Options(wal_segment_bytes=65536, session_ttl=300)
 modes = sys.argv[2:]
 heres = [coord.open(mode, data_dir=os.path.join(sys.argv[1], mode), mode=mode, options=options) for mode in modes]

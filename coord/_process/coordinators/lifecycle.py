@@ -15,11 +15,12 @@ from typing import Protocol
 
 from coord._client.outage import Outage
 from coord._features.calls.caller import Caller
-from coord._platform import delayed, forks, startups, uwsgi
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.threads import Bell, start_thread, wait_for, wait_in_slices
+from coord._process import delayed, startups, uwsgi
+from coord._process.shutdown import FINISH_SECONDS
 from coord.errors import ClosedError, CoordError, PermanentError, RetryableError, Unavailable
 
 _log = Log("coord.host")

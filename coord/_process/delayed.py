@@ -6,7 +6,8 @@ import _thread
 import time
 from collections.abc import Callable
 
-from coord._platform import forks, green_threads, gunicorn
+from coord._platform import forks, green_threads
+from coord._process import gunicorn
 
 #: Seconds between two checks of whether gunicorn has set up its worker.
 _POLL_SECONDS = 0.05

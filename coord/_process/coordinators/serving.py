@@ -1,7 +1,7 @@
 """Decides whether this process serves, which means that it runs schedules, leader hooks and shard functions.
 
 A handle from `coord.from_env` serves only where it is told to. Any other coordinator serves unless it is told not to,
-or `coord._platform.frameworks` knows that the process is not a long-lived worker. A process that does not serve keeps
+or `coord._process.frameworks` knows that the process is not a long-lived worker. A process that does not serve keeps
 checking that another process does.
 """
 
@@ -16,9 +16,10 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from weakref import WeakMethod
 
-from coord._platform import delayed, forks, frameworks, gunicorn, uwsgi, variables
+from coord._platform import forks, variables
 from coord._platform.logs import Log
 from coord._platform.modules import is_main_imported_again
+from coord._process import delayed, frameworks, gunicorn, uwsgi
 from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:

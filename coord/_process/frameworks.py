@@ -13,11 +13,12 @@ import sys
 from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from coord._platform import forks, gunicorn, uwsgi
-from coord._platform.exit_threads import has_children
-from coord._platform.instances import instances
+from coord._platform import forks
 from coord._platform.modules import imported
 from coord._platform.platforms import program_name
+from coord._process import gunicorn, uwsgi
+from coord._process.exit_threads import has_children
+from coord._process.instances import instances
 
 #: The modules whose processes run tasks for their parent.
 _POOLS = (

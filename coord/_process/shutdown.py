@@ -21,12 +21,13 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from typing import Protocol
 
-from coord._platform import exit_threads, frameworks, green_threads
+from coord._platform import green_threads
 from coord._platform.clock import clock
 from coord._platform.forks import WeakOrderedSet
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.signals import TERMINATION, die_of
+from coord._process import exit_threads, frameworks
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")

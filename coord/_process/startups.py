@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 
 from coord._platform.logs import Log
-from coord._platform.shutdown import FINISH_SECONDS
 from coord._platform.threads import Bell, ReentrantEvent, is_awaited, wait_in_slices
+from coord._process.shutdown import FINISH_SECONDS
 from coord.errors import ClosedError, Unavailable
 
 _log = Log("coord.host")

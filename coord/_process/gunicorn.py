@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from coord._platform import forks
-from coord._platform.instances import instances
+from coord._process.instances import instances
 
 _PRELOADING = "gunicorn's master has no workers yet"
 

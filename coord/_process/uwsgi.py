@@ -96,12 +96,13 @@ def scoped_start() -> Iterator[None]:
 
 
 @contextmanager
-def reload_signal_blocked() -> Iterator[None]:
-    """In a worker, keep SIGHUP from the threads that the block starts, and from the threads that those start.
+def starting_threads() -> Iterator[None]:
+    """Call `check_threads`. In a worker, keep SIGHUP from the block's new threads, and from those that they start.
 
     uWSGI's handler calls `exit` on the thread that receives the signal. The running work finishes only if that is the
     main thread.
     """
+    check_threads()
     if not is_worker():
         yield
         return

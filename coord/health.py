@@ -150,9 +150,8 @@ class Health(ABC):
         """
         loop = self._caller.loop
         if loop is None:
-            if self._caller.starter is not None:
-                # A forked worker may get no requests, and so make no calls, until it is ready.
-                self._caller.starter.attach_soon()
+            # A forked worker may get no requests, and so make no calls, until it is ready.
+            self._caller.lifecycle.attach_soon()
             raise Unavailable(f"{self._caller.name!r} is not started")
         loop.check()
         return loop

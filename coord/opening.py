@@ -155,7 +155,7 @@ class Opened(Client):
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )
         self._config = backend.config
-        backend.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))
+        self._caller.lifecycle.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))
 
     def __repr__(self) -> str:
         return f"coord.open({self._config.name or ALONE!r}, data_dir={self._config.data_dir!r}, group={self.group!r})"

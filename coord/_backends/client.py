@@ -9,10 +9,10 @@ import socket
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Literal, cast
 
+from coord._backends.base import BaseBackend
 from coord._backends.dns_seeds import DnsResolver, parse_dns
 from coord._backends.member_config import check_group
 from coord._backends.metric_readers import ClientReader, WorkerReader
@@ -34,11 +34,9 @@ from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
 from coord._features.local_leader import LocalHost, mark_candidate
-from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.strings import shortened
 from coord._process import shutdown, startups
-from coord._process.coordinators.lifecycle import Lifecycle
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics.default_registry import Registry, Unset
@@ -61,10 +59,9 @@ _ABORT_SECONDS = 0.25
 _LOGIN = re.compile(r"^(?!ipc://).*@|://.+://.*@|password\s*=", re.I | re.S)
 
 
-class ClientBackend:
+class ClientBackend(BaseBackend):
     """Implements `coord._features.backend.Backend`."""
 
-    stop_seconds = shutdown.STOP_SECONDS
     #: Whether others may end the session as soon as this process dies. A command clears this before it starts: its
     #: program may outlive it, so its locks must last until the lease expires.
     is_watched = True
@@ -72,10 +69,6 @@ class ClientBackend:
     _keyless_peer = ""
     #: Whether all work of elected leaders had ended when this client was stopped.
     _work_over = True
-    #: None if the coordinator cannot be restarted.
-    _lifecycle: Lifecycle | None = None
-    #: The latest start of a coordinator without a lifecycle.
-    _startup: startups.Startup | None = None
     #: The prefix of the names of forked children, or None to use the default name.
     _stem: str | None = None
     #: Whether other processes of the application have the same `metrics` address.
@@ -98,7 +91,7 @@ class ClientBackend:
         metrics: int | str | None = None,
     ) -> None:
         """Create the backend. `addresses` comes from `check_addresses`. See `coord.Client` for the other arguments."""
-        self._caller = caller_of(coordinator)
+        super().__init__(caller_of(coordinator))
         self._keys = check_keys(keys, None)
         self._take_name(name)
         check_group(self._caller.group)
@@ -127,45 +120,14 @@ class ClientBackend:
         owner = tagged(plain, b"")
         return plain if is_long(owner) else owner
 
-    def make_restartable(self, *, lazy: bool, attach: bool, timeout: float = 30.0) -> None:
-        """Make the coordinator restartable, as `coord.open` requires. See `Lifecycle` for the arguments."""
-        self._lifecycle = Lifecycle(self._caller, self, lazy=lazy, attach=attach, timeout=timeout)
-
     def share_with_children(self, stem: str | None, registry: Registry | Unset | None) -> None:
         """Make the client lazy and restartable, and let each forked child continue under the name `stem-PID`."""
         self._stem, self._registry, self._shares_port = stem, registry, True
-        self.make_restartable(lazy=True, attach=True)
-
-    def start(self, timeout: float) -> None:
-        if self._lifecycle is not None:
-            self._lifecycle.start(timeout)
-        elif self._caller.loop is None:
-            self._caller.pid = os.getpid()  # the client may be created before a fork and started in the child
-            self._startup = startups.Startup(self._caller.name)
-            with self._startup.running():
-                self.begin_run(timeout)
-        else:
-            self._caller.running_loop().check()
-            raise ConfigurationError(
-                f"{self._caller.name!r} is already started. Create a new client if you need a second one."
-            )
-
-    def stop(self, timeout: float | None = None) -> None:
-        if self._lifecycle is not None:
-            self._lifecycle.stop(timeout)
-        elif os.getpid() == self._caller.pid:
-            if self._startup is not None and self._caller.loop is None:
-                self._startup.abort(timeout)
-            if self._caller.loop is not None:
-                self.end_run(timeout)
+        self._caller.lifecycle.make_restartable(lazy=True, attach=True)
 
     def begin_run(self, timeout: float) -> None:
         loop = self._make_loop()
-        self._caller.view = self._make_view(loop)
-        self._caller.loop = loop
-        forks.register(self._caller)
-        shutdown.register(self)
-        loop.periodic_tasks.append(shutdown.precede_process_pools)
+        self._install(loop, self._make_view(loop))
         if self._local_host().data_dir is None:
             mark_candidate(loop, self._caller.owner, self._site)
         deadline, pid = loop.clock() + timeout, os.getpid()
@@ -184,25 +146,9 @@ class ClientBackend:
             raise
         weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 
-    @property
-    def _has_work(self) -> bool:
-        # After a failed start there is no work yet, and the candidates keep waiting for the next attempt.
-        return self._caller.loop is not None and not self._caller.start_pending
-
-    def draining(self) -> AbstractContextManager[Callable[[float], None]]:
-        return finishing.draining(self._caller) if self._has_work else nullcontext(lambda timeout: None)
-
-    def begin_finishing(self) -> None:
-        if self._has_work:
-            finishing.begin_finishing(self._caller)
-
-    def finish(self, timeout: float) -> None:
-        if self._has_work:
-            finishing.finish(self._caller, timeout)
-
     def end_run(self, timeout: float | None) -> None:
         self._work_over, left = True, self.stop_seconds if timeout is None else timeout
-        if self._has_work:
+        if self._caller.has_started:
             self._work_over, left = finishing.finish_for_stop(self._caller, timeout, self.stop_seconds)
         self._close(left)
 

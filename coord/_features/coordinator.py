@@ -140,7 +140,7 @@ class Coordinator:
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 
     def __enter__(self: CoordinatorT) -> CoordinatorT:
-        if self._caller.loop is None or self._caller.starter is not None:
+        if self._caller.loop is None or self._caller.lifecycle.is_restartable:
             with server.scoped_start():
                 self.start()
         self._caller.running_loop().check()

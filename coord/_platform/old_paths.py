@@ -28,6 +28,7 @@ MOVED = {
     "api.schedule_timer": "_features.jobs.timer",
     "backup": "_backends.backup",
     "calls": "_features.calls",
+    "calls.lifecycle": "_process.coordinators.lifecycle",
     "cli.control": "cli.flags",
     "cli.json_values": "_features.settings.json_values",
     "cli.remote": "cli.in_process",

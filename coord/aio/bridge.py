@@ -89,7 +89,7 @@ class Bridge:
         if loop is not None and loop is not self._loop:
             self._loop = loop
             loop.at_end.append(partial(_release_threads, weakref.ref(self)))
-        if not self.caller.start_pending and (loop is None or not loop.running):
+        if not self.caller.lifecycle.start_pending and (loop is None or not loop.running):
             self.release_threads()
 
     def release_threads(self) -> None:

@@ -116,8 +116,7 @@ class _Worker:
                 self._name,
             )
         caller.serving.request(Evidence.DEDICATED)
-        if caller.starter is not None:
-            caller.starter.reopen()
+        caller.lifecycle.reopen()
         return handle if isinstance(handle, Coordinator) else handle.sync
 
     def _handle_signals(self) -> None:
@@ -152,10 +151,10 @@ class _Worker:
 
     def _serve(self, here: Coordinator) -> None:
         caller = caller_of(here)
-        if caller.starter is None and caller.loop is None:
+        if not caller.lifecycle.is_restartable and caller.loop is None:
             here.start()
         outage = Outage()
-        while caller.start_pending:
+        while caller.lifecycle.start_pending:
             try:
                 caller.await_start(-1)
             except Unavailable as error:

@@ -38,10 +38,10 @@ class Steps:
         """Hold the work back during the application's startup."""
         bridge_of(self._here).callbacks.bind(replace=True)
         self._caller.serving.suspend("the application is starting")
-        if self._caller.starter is None:
+        if not self._caller.lifecycle.is_restartable:
             await self._here.start()  # a Node or a Client cannot start in the background
             return
-        await outcome_of(spawn(self._caller.starter.reopen))  # tests run the lifespan repeatedly
+        await outcome_of(spawn(self._caller.lifecycle.reopen))  # tests run the lifespan repeatedly
         if self._serves and self._connect_seconds:
             with suppress(Unavailable):
                 await bridge_of(self._here).await_start(self._connect_seconds)
@@ -57,7 +57,7 @@ class Steps:
         """Wait for the running work, before the application's shutdown."""
         caller = self._caller
         caller.serving.suspend("the application is stopping")
-        if caller.loop is not None and not caller.start_pending:
+        if caller.has_started:
             await bridge_of(self._here).end_work(finishing.finish, caller, FINISH_SECONDS)
 
     async def stop(self) -> None:

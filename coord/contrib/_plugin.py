@@ -17,7 +17,7 @@ Handle = Coordinator | coord.aio.Coordinator
 def restartable(here: Handle) -> Coordinator:
     """Return the synchronous form of `here`. Raises TypeError if a plugin could not start it in any process."""
     sync = here.sync if isinstance(here, coord.aio.Coordinator) else here
-    if not isinstance(sync, Coordinator) or caller_of(sync).starter is None:
+    if not isinstance(sync, Coordinator) or not caller_of(sync).lifecycle.is_restartable:
         raise TypeError(f"This plugin cannot use {here!r}. Pass the result of coord.from_env or coord.open.")
     return sync
 
@@ -29,9 +29,8 @@ def asynchronous(here: Handle) -> coord.aio.Coordinator:
 def serve_in_background(caller: Caller, evidence: Evidence = Evidence.STARTED) -> None:
     """Make this process serve. Connects and retries on a thread, so that the application runs without the group."""
     caller.serving.request(evidence)
-    if caller.starter is not None:
-        caller.starter.reopen()
-        caller.starter.connect_soon()
+    caller.lifecycle.reopen()
+    caller.lifecycle.connect_soon()
 
 
 def check_sigterm(caller: Caller) -> None:

@@ -98,9 +98,8 @@ def _wait_and_serve(caller: Caller, importing: list[Any], seconds: float) -> Non
         if caller.serving.evidence >= Evidence.REQUESTS:
             return
         time.sleep(_POLL_SECONDS)
-    assert caller.starter is not None
-    caller.starter.reopen()  # before the delay, so that a `stop` during the delay is final
+    caller.lifecycle.reopen()  # before the delay, so that a `stop` during the delay is final
     time.sleep(seconds)
     if caller.serving.evidence < Evidence.REQUESTS and frameworks.may_be_web_worker():
         caller.serving.request(Evidence.LOADED)
-        caller.starter.connect_soon()
+        caller.lifecycle.connect_soon()

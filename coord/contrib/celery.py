@@ -98,7 +98,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
         # It has no hooks, because those would run only in a process that serves.
         self._election = self._coordinator.election(f"celery-beat/{app.main}", lock_delay=0.0)
         caller = caller_of(self._coordinator)
-        if caller.loop is None and not caller.start_pending and found is not self._coordinator:
+        if caller.loop is None and not caller.lifecycle.start_pending and found is not self._coordinator:
             self._coordinator.start()  # beat has no event loop in which `async with` would start it
         caller.await_start(-1)
         self._election.volunteer()

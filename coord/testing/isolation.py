@@ -13,6 +13,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._features.jobs.controls import RUN_TRIGGERED
 from coord._platform.logs import Log
+from coord._process.coordinators.lifecycle import Lifecycle
 from coord.aio import coordinator as aio
 from coord.node import Node
 from coord.options import for_member
@@ -58,9 +59,12 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
             handle,
         )
     handle.stop()
-    name, owner, starter = caller.name, caller.owner, caller.starter
+    name = caller.name
+    owner = caller.owner
+    lifecycle = caller.lifecycle
+    caller.lifecycle = Lifecycle(caller)
     client = ClientBackend(handle, (address,), name=name[:CLIENT_NAME_BYTES_MAX].replace("~", "-"))
-    client.make_restartable(lazy=True, attach=True)
+    caller.lifecycle.make_restartable(lazy=True, attach=True)
     caller.reset_run(forked=False)
     set_backend(handle, client)
     background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
@@ -75,7 +79,7 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
         client.stop()
         caller.reset_run(forked=False)
         caller.rename(name, owner)
-        caller.starter = starter
+        caller.lifecycle = lifecycle
         caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
         caller.serving.disabled = disabled
         caller.serving.forget_requests()  # a later test must not serve in the real group

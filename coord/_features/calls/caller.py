@@ -26,6 +26,7 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
+from coord._process.coordinators.lifecycle import Lifecycle
 from coord._process.coordinators.serving import Serving
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
 from coord.options import Options
@@ -62,36 +63,6 @@ class _Diagnosing(Protocol):
 
     @property
     def problem(self) -> str: ...
-
-
-class Starter(Protocol):
-    """Starts a restartable coordinator. See `coord._process.coordinators.lifecycle`."""
-
-    def start_if_waiting(self, seconds: float) -> bool:
-        """Start the coordinator if it is waiting for its first use, and wait up to `seconds` until it is running.
-
-        Returns False if it is still starting after that time. Raises ClosedError if it was stopped, and any error of
-        the start.
-        """
-
-    def attach_soon(self) -> None:
-        """Start connecting in the background if this is a forked child that has not connected yet. Never blocks."""
-
-    def reopen(self) -> None:
-        """Make the coordinator start at its next use, even if it has been stopped or is not lazy.
-
-        Blocks only while an earlier stop has yet to complete, and raises Unavailable if that takes too long.
-        """
-
-    def connect_soon(self) -> None:
-        """Start the coordinator in the background, and retry until it runs or is stopped. Never blocks."""
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether the coordinator is neither stopped nor about to start."""
-
-    def continue_in_child(self) -> None:
-        """Prepare the coordinator to run in a forked child, if it is configured to do so. Called by the fork hook."""
 
 
 class Jobs:
@@ -148,9 +119,7 @@ class Caller:
         #: The backend has one write in flight at a time, so a burst of writes delays all later ones.
         self.writes_serially = False
         self.rename(name, owner if owner is not None else name)
-        self.starter: Starter | None = None
-        #: The next use starts the coordinator, or waits for the thread that is starting it.
-        self.start_pending = False
+        self.lifecycle = Lifecycle(self)
         self._registrations: forks.WeakOrderedSet[Registration] = forks.WeakOrderedSet()
         self._kept: set[Registration] = set()
         #: The values of each `CallerVar` that is not per run.
@@ -207,15 +176,14 @@ class Caller:
         served: the work runs only in a process that serves. See `coord._process.coordinators.serving`.
         """
         self.declares_work |= served
-        if self.loop is not None and not self.start_pending:
+        if self.has_started:
             act(self.running_loop())
             return
         self._waiting_for_start.append((act, activity, served))
-        if self.loop is not None and not self.start_pending:
-            self.started()  # another thread has started it meanwhile
+        if self.has_started:
+            self._call_waiting()  # another thread has started it meanwhile
             return
-        if self.starter is not None:
-            self.starter.attach_soon()
+        self.lifecycle.attach_soon()
         if served:
             self.serving.expect_start(self._check_started)
 
@@ -228,11 +196,12 @@ class Caller:
 
     def _check_started(self) -> None:
         """Handle background work whose coordinator the application has neither started nor used."""
-        work, starter, serving = self.activities(served=True), self.starter, self.serving
-        if not work or serving.always or (starter is not None and not starter.is_idle):
+        work = self.activities(served=True)
+        serving = self.serving
+        if not work or serving.always or not self.lifecycle.is_idle:
             return
-        if starter is not None and serving.explicit and serving.exemption() is None:
-            starter.connect_soon()
+        if serving.explicit and serving.exemption() is None:
+            self.lifecycle.connect_soon()
         else:
             serving.report_unstarted(self.name, work)
 
@@ -246,9 +215,14 @@ class Caller:
         self.register(_AtEachStart(self, act, activity), keep=True)
 
     @property
+    def has_started(self) -> bool:
+        """Whether the current run has a loop that calls can use without waiting. That loop may have ended."""
+        return self.loop is not None and not self.lifecycle.start_pending
+
+    @property
     def is_deferred(self) -> bool:
         """Whether the next call may block while it starts the coordinator, as with `lazy=True` or after a fork."""
-        return self.start_pending or self.pid != os.getpid()
+        return self.lifecycle.start_pending or self.pid != os.getpid()
 
     def try_start(self, timeout: float | timedelta | None) -> tuple[bool, float | None]:
         """Start the coordinator if its startup was deferred until first use. Every call with a timeout does this first.
@@ -259,16 +233,16 @@ class Caller:
         timeout = in_seconds(timeout)
         if os.getpid() != self.pid:
             forks.run_missed_hooks()
-        if not self.start_pending or self.starter is None:
+        if not self.lifecycle.start_pending:
             return True, timeout
         seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
-        started = self.starter.start_if_waiting(max(seconds, RESPONSE_SECONDS))
+        started = self.lifecycle.await_start(max(seconds, RESPONSE_SECONDS))
         left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
         return started, timeout if seconds in (0, math.inf) else left
 
     def await_start(self, timeout: float | timedelta | None) -> float | None:
         """Like `try_start`, but return only the remaining timeout, and raise Unavailable if the start takes longer."""
-        if not self.start_pending and self.pid == os.getpid():
+        if not self.lifecycle.start_pending and self.pid == os.getpid():
             return None if timeout is None else in_seconds(timeout)
         started, left = self.try_start(timeout)
         if not started:
@@ -287,8 +261,7 @@ class Caller:
     def start_if_waiting(self) -> None:
         """Like `await_start` with the default timeout, but also raise ClosedError if the coordinator was stopped."""
         self.await_start(None)
-        if self.starter is not None:
-            self.starter.start_if_waiting(0.0)
+        self.lifecycle.await_start(0.0)
 
     def keep_running(self) -> None:
         """Keep the coordinator running even if the application drops all references to it.
@@ -304,7 +277,10 @@ class Caller:
 
     def started(self) -> None:
         """Call the functions that were waiting for startup. Called once the loop is running."""
-        self.start_pending = False
+        self.lifecycle.on_started()
+        self._call_waiting()
+
+    def _call_waiting(self) -> None:
         loop = self.running_loop()
         while self._waiting_for_start:
             with suppress(IndexError):  # another thread has taken the last one
@@ -312,7 +288,7 @@ class Caller:
 
     def running_loop(self) -> Loop:
         """Return the loop. Raises ForkedError or ClosedError if there is no usable loop."""
-        if self.start_pending or self.loop is None or os.getpid() != self.pid:
+        if self.lifecycle.start_pending or self.loop is None or os.getpid() != self.pid:
             self.start_if_waiting()
             if os.getpid() != self.pid:
                 raise self._forked()
@@ -335,8 +311,7 @@ class Caller:
         loop = self.loop
         if loop is not None:
             loop.disown(self._forked())
-        if self.starter is not None:
-            self.starter.continue_in_child()
+        self.lifecycle.continue_in_child()
 
     def _forked(self) -> ForkedError:
         return ForkedError(
@@ -403,8 +378,8 @@ class Caller:
     def config(self) -> ConfigReader:
         """Return a reader for default (non-linearizable) reads of the config map."""
         # Skip `running_loop`, whose `getpid` call takes longer than the read itself. In a forked child, `check` raises
-        # ForkedError. A `starter` may have to run first.
-        loop = self.loop if self.starter is None else None
+        # ForkedError. A restartable coordinator may have to start first.
+        loop = None if self.lifecycle.is_restartable else self.loop
         (loop or self.running_loop()).check()
         return self.view.config
 
@@ -416,7 +391,8 @@ class Caller:
         min_revision: int | None = None,
     ) -> ConfigReader:
         """Return a config reader that meets the given consistency options. See `ConfigMap.get` for the options."""
-        if not linearizable and timeout is None and max_age is None and min_revision is None and not self.start_pending:
+        is_default = not linearizable and timeout is None and max_age is None and min_revision is None
+        if is_default and not self.lifecycle.start_pending:
             return self.config()
         timeout, loop = self.await_start(timeout), self.running_loop()
         self.deadline(loop, timeout)

@@ -60,7 +60,7 @@ class ThreePhaseTransaction:
     ) -> None:
         self._caller, self._transactions, self._timeout = caller, transactions, in_seconds(timeout)
         # A handle that starts on first use is never a member, so do not start it just to check.
-        member = None if caller.start_pending else caller.running_loop().engine
+        member = None if caller.lifecycle.start_pending else caller.running_loop().engine
         if not isinstance(member, Replica) or member.registers.volatile:
             raise _NeedsDurableMember(
                 "The coordinator of a three-phase commit stores its vote on disk, so it must be a coord.Node with a "

@@ -145,7 +145,7 @@ def test_each_call_ends_at_its_own_timeout(opened, finish, api):
     found = {name: asyncio.run(outcome(call)) for name, (call, _) in calls.items()}
     assert found == {name: expected for name, (_, expected) in calls.items()}
     finish.set()
-    until(lambda: not here._caller.start_pending, "the start ends without another call")
+    until(lambda: not here._caller.lifecycle.start_pending, "the start ends without another call")
     assert here.config.get("k") is None
 
 

@@ -138,7 +138,7 @@ def test_a_health_check_that_outlasts_its_run_does_not_start_the_next(directory)
     with in_memory(here):
         released.set()
         thread.join(MAX_WAIT)
-        assert caller_of(here).start_pending
+        assert caller_of(here).lifecycle.start_pending
 
 
 DJANGO_HEALTH_CHECK = f"""

@@ -15,7 +15,7 @@ import coord
 from coord._backends.shared import SharedBackend
 from coord._consensus.storage.directory import is_locked
 from coord._platform import logs
-from coord._process.coordinators import lifecycle
+from coord._process.coordinators import start_threads
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
@@ -94,10 +94,10 @@ def test_a_background_start_logs_each_mistake_once_as_an_error(opened, monkeypat
         begin_run(backend, timeout)
 
     monkeypatch.setattr(SharedBackend, "begin_run", fail_first)
-    monkeypatch.setattr(lifecycle, "_RETRY_MIN", 0.001)
+    monkeypatch.setattr(start_threads, "_RETRY_MIN", 0.001)
     caller = opened(lazy=True)._caller
-    caller.starter.connect_soon()
-    until(lambda: not caller.start_pending, "the start after the repair")
+    caller.lifecycle.connect_soon()
+    until(lambda: not caller.lifecycle.start_pending, "the start after the repair")
     logs.flush(MAX_WAIT)
     assert [(level, text.split()[-1]) for _, level, text in caplog.record_tuples if "cannot start" in text] == [
         (logging.WARNING, "outage"),

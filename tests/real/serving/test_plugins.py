@@ -113,7 +113,7 @@ def test_the_work_runs_inside_the_own_lifespan_each_time(directory, make):
 
 def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
     """Short tests with a TestClient do this."""
-    starter, backend, steps = caller_of(here).starter, backend_of(here), []
+    starter, backend, steps = caller_of(here).lifecycle, backend_of(here), []
     begin_run, forget_run, reopen = backend.begin_run, backend.forget_run, starter.reopen
 
     def slow_begin_run(timeout):

@@ -119,7 +119,7 @@ def test_under_gevent_work_does_not_count_as_async(directory):
 @pytest.mark.parametrize("group_starts", [True, False])
 def test_the_worker_waits_for_its_group(directory, group_starts):
     address = f"ipc://{directory}/member"
-    with worker(directory, "here._caller.starter._timeout = 0.5", "shop:here", COORD_ENDPOINTS=address) as server:
+    with worker(directory, "here._caller.lifecycle._timeout = 0.5", "shop:here", COORD_ENDPOINTS=address) as server:
         await_log(server, "shop:here has no schedule")
         await_log(server, "cannot use its group")
         if group_starts:

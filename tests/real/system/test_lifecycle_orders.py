@@ -85,7 +85,7 @@ class Handle:
         self.backend = FakeBackend(self.here, ["ipc://unused"], name="test")
         set_backend(self.here, self.backend)
         if restartable:
-            self.backend.make_restartable(**restartable)
+            self.caller.lifecycle.make_restartable(**restartable)
         self.start = self.here.start
         self.stop = self.here.stop
         #: The runs of which a registration has been notified.
@@ -113,7 +113,7 @@ class Handle:
             self.backend.stop(0.0)
 
     def reopen(self):
-        self.caller.starter.reopen()
+        self.caller.lifecycle.reopen()
 
     def fork(self):
         """Continue as the child. A real fork would take too long for thousands of orders."""

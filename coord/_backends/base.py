@@ -1,0 +1,50 @@
+"""The part of a backend that members and clients share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+
+from coord._client.loop import Loop
+from coord._client.view import GroupView
+from coord._features import finishing
+from coord._features.calls.caller import Caller
+from coord._platform import forks
+from coord._process import shutdown
+from coord._process.coordinators.lifecycle import Runs
+
+
+class BaseBackend(Runs):
+    """Connects a backend's runs to the coordinator's lifecycle, and implements `shutdown.Stoppable`."""
+
+    stop_seconds = shutdown.STOP_SECONDS
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        caller.lifecycle.runs = self
+
+    def start(self, timeout: float) -> None:
+        self._caller.lifecycle.start(timeout)
+
+    def stop(self, timeout: float | None = None) -> None:
+        self._caller.lifecycle.stop(timeout)
+
+    def _install(self, loop: Loop, view: GroupView) -> None:
+        """Make a new run known to the handles, to the fork hooks and to the exit."""
+        self._caller.view = view
+        self._caller.loop = loop
+        forks.register(self._caller)
+        shutdown.register(self)
+        loop.periodic_tasks.append(shutdown.precede_process_pools)
+
+    def draining(self) -> AbstractContextManager[Callable[[float], None]]:
+        # During a start there is no work yet. If it fails, the candidates keep waiting for the next attempt.
+        return finishing.draining(self._caller) if self._caller.has_started else nullcontext(lambda timeout: None)
+
+    def begin_finishing(self) -> None:
+        if self._caller.has_started:
+            finishing.begin_finishing(self._caller)
+
+    def finish(self, timeout: float) -> None:
+        if self._caller.has_started:
+            finishing.finish(self._caller, timeout)

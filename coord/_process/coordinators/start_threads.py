@@ -1,0 +1,121 @@
+"""The threads that start a waiting coordinator: one attempt for its first use, or retries in the background."""
+
+from __future__ import annotations
+
+import os
+import threading
+from typing import Protocol
+
+from coord._client.outage import Outage
+from coord._platform.clock import clock
+from coord._platform.logs import Log
+from coord._platform.threads import Bell, start_thread, wait_for
+from coord._process import uwsgi
+from coord.errors import CoordError, PermanentError, RetryableError
+
+_log = Log("coord.host")
+
+#: The first and the longest pause between two attempts to start in the background, in seconds.
+_RETRY_MIN = 1.0
+_RETRY_MAX = 30.0
+
+
+class _Lifecycle(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def start_pending(self) -> bool: ...
+    @property
+    def is_stopped(self) -> bool: ...
+    def start_if_waiting(self) -> None: ...
+
+
+class _Attempt:
+    """One attempt to start on first use. All calls that arrive meanwhile wait for it."""
+
+    thread: threading.Thread
+
+    def __init__(self) -> None:
+        self.has_ended = False
+        self.ended = Bell()
+        self.error: Exception | None = None
+        #: The latest deadline of those calls. An error after that time would go unnoticed, so it is logged.
+        self.awaited_until = 0.0
+
+
+class StartThreads:
+    def __init__(self, lifecycle: _Lifecycle, stop_ended: Bell) -> None:
+        self._lifecycle = lifecycle
+        self._stop_ended = stop_ended
+        self._pid = os.getpid()
+        #: The attempt in progress, if any. A dict, so that `setdefault` picks one atomically.
+        self._attempts: dict[None, _Attempt] = {}
+        self.is_retrying = False
+        #: The failures that have been logged since the last successful start.
+        self.outage = Outage()
+
+    def attempt(self, seconds: float, start_timeout: float) -> bool:
+        """Wait up to `seconds` for an attempt. It has its own thread, so that a short timeout does not abort it."""
+        uwsgi.check_threads()
+        deadline = clock() + seconds
+        name = f"coord-start-{self._lifecycle.name}"
+        new = _Attempt()
+        new.thread = threading.Thread(target=self._run, args=(new,), name=name, daemon=True)
+        try:
+            if (attempt := self._attempts.setdefault(None, new)) is new:
+                start_thread(new.thread, min(deadline, clock() + start_timeout))
+        except BaseException:
+            if self._attempts.get(None) is new:
+                self._attempts.pop(None, None)
+            raise
+        attempt.awaited_until = max(attempt.awaited_until, deadline)
+        if not wait_for(attempt.ended, lambda: attempt.has_ended, deadline - clock()):
+            return False
+        attempt.thread.join()
+        if attempt.error is not None:
+            raise attempt.error
+        return True
+
+    def _run(self, attempt: _Attempt) -> None:
+        try:
+            self._lifecycle.start_if_waiting()
+        except Exception as error:
+            attempt.error = error
+            if clock() > attempt.awaited_until > 0 and os.getpid() == self._pid:
+                self._report(error, "and will try again at its next use")
+        finally:
+            if self._attempts.get(None) is attempt:
+                self._attempts.pop(None, None)
+            attempt.has_ended = True
+            attempt.ended.ring()
+
+    def keep_trying(self) -> None:
+        if self._lifecycle.start_pending and not self.is_retrying:
+            self.is_retrying = True
+            threading.Thread(target=self._retry, name=f"coord-attach-{self._lifecycle.name}", daemon=True).start()
+
+    def _retry(self) -> None:
+        lifecycle = self._lifecycle
+        pause = _RETRY_MIN
+        while lifecycle.start_pending and not lifecycle.is_stopped:
+            try:
+                lifecycle.start_if_waiting()
+            except Exception as error:
+                self._report(error, "and keeps retrying")
+                self._stop_ended.wait_for(lambda: lifecycle.is_stopped, pause)
+                pause = min(2 * pause, _RETRY_MAX)
+        self.is_retrying = False
+        if not lifecycle.is_stopped:
+            self.keep_trying()  # a call after the last check has relied on this thread
+
+    def _report(self, error: Exception, next_step: str) -> None:
+        """Log the failure of a start that no call is waiting for."""
+        if self._lifecycle.is_stopped or not self.outage.is_new(repr(error)):
+            return
+        is_outage = isinstance(error, RetryableError | TimeoutError | ConnectionError)
+        if is_outage and not isinstance(error, PermanentError):
+            _log.warning("%s: cannot start, %s: %s", self._lifecycle.name, next_step, error)
+        else:
+            # coord's own errors include the remedy. For any other error, the traceback is the only clue.
+            log = _log.error if isinstance(error, CoordError) else _log.exception
+            log("%s: cannot start, and runs no background work until this is fixed: %s", self._lifecycle.name, error)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Literal
 
 from coord._backends.client import ClientBackend, check_addresses
@@ -12,6 +13,7 @@ from coord._backends.stores import store_of
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, backend_of
+from coord._features.unserved import ask_group
 from coord._platform.strings import plain
 from coord.metrics.default_registry import Registry
 from coord.options import Options
@@ -89,6 +91,8 @@ class Client(Coordinator):
         """
         name = plain(name)
         super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
+        new_client = partial(Client, addresses, group=group, options=options, keys=keys)
+        self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)
         store, url = store_of(addresses) or (None, "")
         backend = ClientBackend
         if store == "etcd":

@@ -169,7 +169,7 @@ class _LateVariables:
         self._seen = {name: variables.text(name) for name in variables.DEPLOYMENT}
 
     def watch(self, loop: Loop) -> None:
-        if self._serving.always:  # `coord.testing.in_memory` has replaced the deployment
+        if self._serving.test_kit:  # `coord.testing.in_memory` has replaced the deployment
             return
         self._check(loop.name, variables.DEPLOYMENT)
         if self._is_alone:  # the first use may also precede load_dotenv()
@@ -288,7 +288,7 @@ def _open(settings: Settings, keys: Keys | None, registry: Registry | Unset | No
 
 
 def _report_test_use(serving: Serving, loop: Loop) -> None:
-    if frameworks.is_test_run() and serving.awaits_request and not serving.always:
+    if frameworks.is_test_run() and serving.awaits_request and not serving.test_kit:
         warn_in_test(
             "A test has used coord in the application's real group. Run the tests inside coord.testing.in_memory(here)."
             " If they need the real group, call start() first."
@@ -296,7 +296,7 @@ def _report_test_use(serving: Serving, loop: Loop) -> None:
 
 
 def _log_deployment(serving: Serving, deployment: str, warning: str, loop: Loop) -> None:
-    if not serving.always:  # `coord.testing.in_memory` has replaced the deployment
+    if not serving.test_kit:  # `coord.testing.in_memory` has replaced the deployment
         _log.info("%s: %s", loop.name, deployment)
         if warning:
             _log.warning("%s: %s", loop.name, warning)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any, Literal
 
+from coord._backends.host import attach_address
 from coord._backends.member_config import ALONE, MemberConfig
 from coord._backends.shared import SharedBackend
 from coord._consensus.security.keys import Keys
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, bounded_timeout
+from coord._features.unserved import ask_group
 from coord._platform import setting_warnings
 from coord._platform.callbacks import check_sync
 from coord._platform.strings import plain
@@ -155,6 +158,8 @@ class Opened(Client):
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )
         self._config = backend.config
+        new_client = partial(Client, attach_address(str(backend.config.data_dir)), group=config.group)
+        self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)
         self._caller.lifecycle.make_restartable(lazy=lazy, attach=on_fork == "attach", timeout=bounded_timeout(timeout))
 
     def __repr__(self) -> str:

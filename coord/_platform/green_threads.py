@@ -32,22 +32,25 @@ def aborts_on_closed_socket() -> bool:
     return is_gevent_patched() and release is not None and (int(release[1]), int(release[2])) < (25, 8)
 
 
-def on_this_hub(function: Callable[[], object]) -> Callable[[], object]:
+def on_this_hub(function: Callable[[], object]) -> Callable[[], bool]:
     """Wrap `function` so that another native thread can call it safely under gevent.
 
     If gevent has patched `threading` by the time of the call, `function` runs in a greenlet of the current thread.
     Without the wrapper, any greenlets that it started would die with the other thread.
+    That requires gevent to have been imported by now. Otherwise, the wrapper skips the call and returns False.
     """
     gevent = imported("gevent")
-    if gevent is None or is_gevent_patched():
-        return function
-    hub = gevent.get_hub()
+    was_patched = is_gevent_patched()
+    hub = None if gevent is None or was_patched else gevent.get_hub()
 
-    def call() -> None:
-        if is_gevent_patched():
+    def call() -> bool:
+        if was_patched or not is_gevent_patched():
+            function()
+        elif gevent is not None and hub is not None:
             hub.loop.run_callback_threadsafe(gevent.spawn, function)
         else:
-            function()
+            return False
+        return True
 
     return call
 

@@ -7,17 +7,23 @@ import time
 from collections.abc import Callable
 
 from coord._platform import forks, green_threads
+from coord._platform.logs import blocking_logger
 from coord._process import gunicorn
 
-#: Seconds between two checks of whether gunicorn has set up its worker.
+#: Seconds between two checks of whether a call is still postponed.
 _POLL_SECONDS = 0.05
 
 
-def call_later(seconds: float, function: Callable[[], object]) -> None:
+def call_later(
+    seconds: float, function: Callable[[], object], *, not_while: Callable[[], bool] = bool, if_skipped: str = ""
+) -> None:
     """Call `function` on a new thread after at least `seconds`. Safe in a child's fork hook.
 
     Nothing is started if the child is about to exec, because a `preexec_fn` may make calls that require a
     single-threaded process.
+
+    not_while: postpones the call for as long as it returns true.
+    if_skipped: a warning for a call that is impossible, because gevent was imported and applied its patches meanwhile.
     """
     if forks.is_about_to_exec():
         return
@@ -27,9 +33,11 @@ def call_later(seconds: float, function: Callable[[], object]) -> None:
     def wait_and_call() -> None:
         sleep(seconds)
         # If the patches arrived during the call, it would start greenlets that die with this thread.
-        while green_threads.may_patch_later() and gunicorn.has_loaded() is False:
+        while not_while() or (green_threads.may_patch_later() and gunicorn.has_loaded() is False):
             sleep(_POLL_SECONDS)
-        call()
+        if not call() and if_skipped:
+            blocking_logger("coord.host").warning(if_skipped)
 
     # `Thread.start` would wait for the thread. Under gevent, that would run the parent's greenlets inside the hook.
+    # And while `threading` knows of a second thread, gevent's patches break the locks of the imports in progress.
     _thread.start_new_thread(wait_and_call, ())

@@ -11,14 +11,12 @@ import os
 import signal
 import sys
 from contextlib import suppress
-from typing import Literal, NamedTuple
 
-from coord._platform import forks
 from coord._platform.modules import imported
 from coord._platform.platforms import program_name
 from coord._process import gunicorn, uwsgi
-from coord._process.exit_threads import has_children
 from coord._process.instances import instances
+from coord._process.who_serves import Role
 
 #: The modules whose processes run tasks for their parent.
 _POOLS = (
@@ -53,15 +51,6 @@ is_pytest = _program() in ("pytest", "py.test")
 is_dedicated_worker = False
 
 
-class Role(NamedTuple):
-    """What a process does instead of being a long-lived worker."""
-
-    #: It forks a server's workers, runs tasks for its parent, only supervises a child, or runs a short command.
-    kind: Literal["master", "child", "supervisor", "command"]
-    #: A clause for log messages.
-    reason: str
-
-
 def role() -> Role | None:
     """Return the role of this process, or None if it may be a long-lived worker. Not safe in a fork hook."""
     for detect in (master, _task_child, _django_role, _flask_role):
@@ -74,13 +63,17 @@ def role() -> Role | None:
 
 def is_test_run() -> bool:
     """Return whether a test runner has started this process. Tests import jobs without running them."""
-    return is_pytest or _program() in _TEST_RUNNERS or _django_command() == "test"
+    return is_pytest or _program() in _TEST_RUNNERS or _has_django_test_environment() or _django_command() == "test"
 
 
-def may_be_web_worker() -> bool:
-    """Return whether a process that has loaded a web application, but has had no request, should start to serve."""
-    is_other_program = is_dedicated_worker or is_test_run() or _may_run_tests() or flask_command() not in ("", "run")
-    return not is_other_program and role() is None
+def _has_django_test_environment() -> bool:
+    # Django documents that its test environment creates the outbox. So does the locmem email backend in a server.
+    return hasattr(sys.modules.get("django.core.mail"), "outbox") and "django.test.runner" in sys.modules
+
+
+def is_other_program() -> bool:
+    """Return `Facts.is_other_program`."""
+    return is_dedicated_worker or is_test_run() or _may_run_tests() or flask_command() not in ("", "run")
 
 
 def _may_run_tests() -> bool:
@@ -97,6 +90,11 @@ def has_loaded() -> bool | None:
         # Werkzeug sets the variable when it listens, but the child of its reloader inherits the variable.
         return _runs_werkzeug_reloader() if _is_reloaded_child() else "WERKZEUG_SERVER_FD" in os.environ
     return uwsgi.has_loaded() if uwsgi.is_host() else gunicorn.has_loaded()
+
+
+def is_loading() -> bool:
+    """Return whether a server is known to be loading the application in this process."""
+    return has_loaded() is False or gunicorn.is_preloading()
 
 
 def master() -> Role | None:
@@ -132,20 +130,15 @@ def _is_importing_main(process: object) -> bool:
 
 
 def _django_command() -> str:
-    if "django.core.management" not in sys.modules or len(getattr(sys, "argv", ())) < 2:
+    """Return the built-in command of Django that this process runs, or ""."""
+    command = sys.argv[1] if len(getattr(sys, "argv", ())) > 1 else ""
+    if not imported("django.core.management") or command not in _DJANGO_COMMANDS | {"runserver"}:
         return ""
-    return sys.argv[1] if os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__")) else ""
-
-
-def supervises_asgi_workers() -> bool:
-    """Return whether this process seems to have started an ASGI server's workers, as `uvicorn.run` does."""
-    has_server = any(name in sys.modules for name in ("uvicorn", "hypercorn", "granian"))
-    return has_server and has_children() and not forks.is_multiprocessing_child()
-
-
-def is_command_beside_plugin() -> bool:
-    """Return whether this is a management command of a project whose server gets its work from the Django plugin."""
-    return _django_command() not in ("", "runserver") and "coord.contrib.django.apps" in sys.modules
+    # Any program may have such an argument. Django first loads the apps, and then imports the command's module.
+    is_setting_up = sys.modules["django.conf"].settings.configured and not sys.modules["django.apps"].apps.ready
+    has_module = any(name.endswith(f".management.commands.{command}") for name in sys.modules.copy())
+    has_usual_name = os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__"))
+    return command if is_setting_up or has_module or has_usual_name else ""
 
 
 def _django_role() -> Role | None:

@@ -24,8 +24,8 @@ from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, die_of
 from coord._process import frameworks
-from coord._process.coordinators.serving import Evidence
 from coord._process.shutdown import FINISH_SECONDS
+from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
 from coord.cli.flags import seconds

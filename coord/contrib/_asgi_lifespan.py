@@ -13,8 +13,8 @@ from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._platform.event_loops import outcome_of
 from coord._platform.logs import Log
-from coord._process.coordinators.serving import Evidence
 from coord._process.shutdown import FINISH_SECONDS
+from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, bridge_of, spawn
 from coord.contrib._plugin import check_sigterm, serve_in_background
 from coord.errors import Unavailable

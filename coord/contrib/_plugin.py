@@ -7,7 +7,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._features.coordinator import Coordinator
 from coord._platform.logs import Log
 from coord._process import frameworks, server
-from coord._process.coordinators.serving import Evidence
+from coord._process.who_serves import Evidence
 
 _log = Log("coord.host")
 

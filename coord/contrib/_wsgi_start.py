@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 import time
 from collections.abc import Mapping
 from functools import partial
@@ -18,15 +17,17 @@ from weakref import WeakKeyDictionary
 from coord._features.calls.caller import Caller
 from coord._platform import forks, modules
 from coord._process import delayed, frameworks, server
-from coord._process.coordinators.serving import Evidence
+from coord._process.who_serves import Evidence, Facts, decide
 from coord.contrib._plugin import check_sigterm, serve_in_background
 
-#: Seconds between two checks of whether the server has loaded the application.
-_POLL_SECONDS = 0.05
 #: Seconds that a plugin waits for a request if it cannot observe the end of the application's startup.
 REQUEST_SECONDS = 15.0
 #: The SERVER_SOFTWARE of Flask's and Django's development servers, which users stop with Ctrl-C.
 _DEVELOPMENT_SERVERS = ("Werkzeug", "WSGIServer")
+_PATCHED_LATE = (
+    "The background work starts only with this worker's first request, because gevent was imported after coord's "
+    "plugin. Call gevent.monkey.patch_all() before any other import."
+)
 
 #: The coordinators that have a plugin, each with the process that has loaded the application.
 _loaded_in: WeakKeyDictionary[Caller, int] = WeakKeyDictionary()
@@ -64,7 +65,7 @@ def serve_in_forked_workers(caller: Caller) -> None:
 def _after_fork() -> None:
     def serve_if_worker(caller: Caller) -> None:
         if server.is_worker():
-            _wait_and_serve(caller, [], 0.0)
+            serve_after(caller, [], 0.0)
 
     for caller, pid in list(_loaded_in.items()):
         if pid == os.getppid() and server.is_recognized():
@@ -88,18 +89,28 @@ def serve_once_loaded(caller: Caller, fallback_seconds: float) -> None:
 
 def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
     """Serve `seconds` after the modules and the application have been loaded. Never blocks."""
-    if frameworks.may_be_web_worker():
-        wait = partial(_wait_and_serve, caller, importing, seconds)
-        threading.Thread(target=wait, name="coord-plugin", daemon=True).start()
 
+    def has_requests() -> bool:
+        return caller.serving.evidence >= Evidence.REQUESTS
 
-def _wait_and_serve(caller: Caller, importing: list[Any], seconds: float) -> None:
-    while any(map(modules.is_importing, importing)) or frameworks.has_loaded() is False:
-        if caller.serving.evidence >= Evidence.REQUESTS:
+    def is_loading() -> bool:
+        return not has_requests() and (any(map(modules.is_importing, importing)) or frameworks.has_loaded() is False)
+
+    def serve() -> None:
+        if has_requests():
             return
-        time.sleep(_POLL_SECONDS)
-    caller.lifecycle.reopen()  # before the delay, so that a `stop` during the delay is final
-    time.sleep(seconds)
-    if caller.serving.evidence < Evidence.REQUESTS and frameworks.may_be_web_worker():
-        caller.serving.request(Evidence.LOADED)
-        caller.lifecycle.connect_soon()
+        caller.lifecycle.reopen()  # before the delay, so that a `stop` during the delay is final
+        time.sleep(seconds)
+        if not has_requests() and _serves_once_loaded():
+            caller.serving.request(Evidence.LOADED)
+            caller.lifecycle.connect_soon()
+
+    if _serves_once_loaded():
+        delayed.call_later(0.0, serve, not_while=is_loading, if_skipped=_PATCHED_LATE)
+
+
+def _serves_once_loaded() -> bool:
+    # The setting is ignored: a worker with COORD_SERVE=0 connects too, so that it can report unserved work.
+    is_other = frameworks.is_other_program()
+    facts = Facts(evidence=Evidence.LOADED, is_explicit=True, role=frameworks.role(), is_other_program=is_other)
+    return decide(facts).serves

@@ -18,7 +18,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._platform.event_loops import running_event_loop
 from coord._platform.logs import Log, warn_in_test
 from coord._process import frameworks
-from coord._process.coordinators.serving import Evidence
+from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, bridge_of
 from coord.contrib._asgi_lifespan import Application as Application
 from coord.contrib._asgi_lifespan import Relay, Steps
@@ -86,7 +86,7 @@ class Middleware:
 
     def _steps(self, scope: Any) -> Steps:
         serving = self._caller.serving
-        return Steps(self._here, serves=_is_real(scope) or serving.always or bool(serving.wanted))
+        return Steps(self._here, serves=_is_real(scope) or bool(serving.test_kit or serving.wanted))
 
     def _serve_without_lifespan(self) -> None:
         caller = self._caller
@@ -204,7 +204,7 @@ async def _event_handlers(app: Any) -> AsyncIterator[None]:
 
 def _serves_even_in_tests(caller: Caller) -> bool:
     """Return whether an older plugin serves. Existing tests may rely on its work, so they only get a warning."""
-    if caller.serving.always or not frameworks.is_test_run():
+    if caller.serving.test_kit or not frameworks.is_test_run():
         return True
     if caller.serving.wanted is None:
         warn_in_test(

@@ -14,6 +14,7 @@ from coord._features.coordinator import Coordinator, backend_of, set_backend
 from coord._features.jobs.controls import RUN_TRIGGERED
 from coord._platform.logs import Log
 from coord._process.coordinators.lifecycle import Lifecycle
+from coord._process.coordinators.serving import KitMode
 from coord.aio import coordinator as aio
 from coord.node import Node
 from coord.options import for_member
@@ -52,7 +53,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
 def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None]:
     caller, backend = caller_of(handle), backend_of(handle)
     # In a nested block, the coordinator has been running in the outer block's group.
-    if caller.loop is not None and caller.loop.running and not caller.serving.always:
+    if caller.loop is not None and caller.loop.running and not caller.serving.test_kit:
         _log.warning(
             "%r was already running in its real group. It has now been stopped, and its watches have ended. To keep "
             "tests away from the real group, pass lazy=True and do not use the coordinator at import time.",
@@ -67,10 +68,8 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
     caller.lifecycle.make_restartable(lazy=True, attach=True)
     caller.reset_run(forked=False)
     set_backend(handle, client)
-    background = caller.runs_schedules, caller.runs_recovery, caller.serving.always
-    caller.runs_schedules, caller.runs_recovery, caller.serving.always = False, False, True
-    disabled = caller.serving.disabled
-    caller.serving.disabled = "" if serve else "it is inside in_memory(serve=False)"
+    test_kit = caller.serving.test_kit
+    caller.serving.test_kit = KitMode.IN_MEMORY if serve else KitMode.IN_MEMORY_WITHOUT_SERVING
     triggered = RUN_TRIGGERED.get(caller)
     RUN_TRIGGERED.set(caller, run_triggered)
     try:
@@ -80,8 +79,7 @@ def _redirected(handle: Coordinator, address: str, serve: bool) -> Iterator[None
         caller.reset_run(forked=False)
         caller.rename(name, owner)
         caller.lifecycle = lifecycle
-        caller.runs_schedules, caller.runs_recovery, caller.serving.always = background
-        caller.serving.disabled = disabled
+        caller.serving.test_kit = test_kit
         caller.serving.forget_requests()  # a later test must not serve in the real group
         RUN_TRIGGERED.set(caller, triggered)
         set_backend(handle, backend)

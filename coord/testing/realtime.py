@@ -16,6 +16,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
 from coord._member.replica import Replica
 from coord._platform.clock import clock
+from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError
 from coord.node import Node
 from coord.options import Options
@@ -239,7 +240,7 @@ class RealTimeRuntime:
 
     def start(self, name: str) -> Node:
         node = Node(name, group=GROUP, options=self.options[name])
-        caller_of(node).serving.always = True
+        caller_of(node).serving.test_kit = KitMode.GROUP
         self._members[name] = backend = RealBackend(node, self)
         set_backend(node, backend)
         return node.start()

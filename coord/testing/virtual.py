@@ -20,6 +20,7 @@ from coord._client.reads import Read
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
 from coord._platform.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
+from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError, Unavailable
 from coord.node import Node
 from coord.options import Options
@@ -394,7 +395,7 @@ class VirtualTimeRuntime:
 
     def start(self, name: str) -> Node:
         self._nodes[name] = node = Node(name, group=self.simulation.group, options=self.simulation.options[name])
-        caller_of(node).serving.always = True
+        caller_of(node).serving.test_kit = KitMode.GROUP
         set_backend(node, VirtualBackend(node, self))
         return node.start()
 

@@ -26,6 +26,7 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
+from coord._process import frameworks
 from coord._process.coordinators.lifecycle import Lifecycle
 from coord._process.coordinators.serving import Serving
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
@@ -124,10 +125,6 @@ class Caller:
         self._kept: set[Registration] = set()
         #: The values of each `CallerVar` that is not per run.
         self._lasting_values: dict[object, Any] = {}
-        #: False inside `coord.testing.in_memory`, where a scheduled job runs only when it is called.
-        self.runs_schedules = True
-        #: False inside `coord.testing.in_memory`, where background recovery must not connect to the databases.
-        self.runs_recovery = True
         self.serving = Serving()
         #: The application has declared a schedule, a leader hook or a shard function.
         self.declares_work = False
@@ -198,10 +195,13 @@ class Caller:
         """Handle background work whose coordinator the application has neither started nor used."""
         work = self.activities(served=True)
         serving = self.serving
-        if not work or serving.always or not self.lifecycle.is_idle:
+        if not work or serving.test_kit or not self.lifecycle.is_idle:
             return
-        if serving.explicit and serving.exemption() is None:
+        if serving.explicit and serving.decision().serves:
             self.lifecycle.connect_soon()
+        elif frameworks.is_loading():
+            serving.expects_start = False
+            serving.expect_start(self._check_started)
         else:
             serving.report_unstarted(self.name, work)
 

@@ -68,7 +68,7 @@ def refresh(caller: Caller, name: str | None, loop: Loop) -> None:
     """Apply a change of `DECLARED` to the coordinator's timer, or create the timer. Never blocks."""
 
     def apply() -> None:
-        if not loop.running or not caller.runs_schedules:
+        if not loop.running or caller.serving.is_in_memory:
             return
         if (timer := TIMER.get(caller)) is None:
             TIMER.set(caller, timer := Timer(caller, loop))

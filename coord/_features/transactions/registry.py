@@ -90,7 +90,7 @@ class Transactions:
             host = None
             if isinstance(member := loop.engine, Replica):
                 host = member.registers.host = member.registers.host or ThreePhaseParticipant(loop, self._resources)
-            if self._caller.runs_recovery:
+            if not self._caller.serving.is_in_memory:
                 RecoveryRunner(
                     self._caller, resource, loop, host.recover if isinstance(host, ThreePhaseParticipant) else None
                 )

@@ -319,7 +319,7 @@ class Lifecycle:
 
     def _resume_activities(self) -> None:
         caller = self._caller
-        serves = bool(caller.activities(served=True)) and caller.serving.exemption() is None
+        serves = bool(caller.activities(served=True)) and caller.serving.decision().serves
         others = caller.activities(served=False)
         if serves or (others and not forks.is_multiprocessing_child()):
             self.attach_soon()
@@ -344,7 +344,7 @@ class Lifecycle:
         caller = self._caller
         if not uwsgi.is_master() or self.state is not State.RUNNING:
             return
-        if self._attaches and caller.serving.exemption() is not None and not caller.loses_state_at_stop():
+        if self._attaches and not caller.serving.decision().serves and not caller.loses_state_at_stop():
             self.stop(STOP_SECONDS)
             self._leave_to_workers()
         elif not self._has_warned_in_master:

@@ -1,9 +1,4 @@
-"""Decides whether this process serves, which means that it runs schedules, leader hooks and shard functions.
-
-A handle from `coord.from_env` serves only where it is told to. Any other coordinator serves unless it is told not to,
-or `coord._process.frameworks` knows that the process is not a long-lived worker. A process that does not serve keeps
-checking that another process does.
-"""
+"""Collects the facts for `who_serves.decide`, applies its decision, and reports work that no process serves."""
 
 from __future__ import annotations
 
@@ -11,19 +6,18 @@ import math
 import os
 import random
 from collections.abc import Callable
-from enum import IntEnum, auto
+from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import Protocol
 from weakref import WeakMethod
 
+from coord._client.loop import Loop
 from coord._platform import forks, variables
 from coord._platform.logs import Log
-from coord._platform.modules import is_main_imported_again
-from coord._process import delayed, frameworks, gunicorn, uwsgi
+from coord._process import delayed, frameworks, uwsgi
+from coord._process.who_serves import Decision, Evidence, Facts, decide
 from coord.errors import ConfigurationError, CoordError
-
-if TYPE_CHECKING:
-    from coord._client.loop import Loop
 
 _log = Log("coord.host")
 
@@ -33,34 +27,20 @@ UNSERVED_SECONDS = 15.0
 _CHILD_SECONDS = 3.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
-
-#: The processes in which any coordinator has been told to serve.
-_serving_pids: set[int] = set()
-
-
-class Evidence(IntEnum):
-    """Why a process should serve, from the weakest reason to the strongest."""
-
-    NONE = auto()
-    #: It has loaded an application with a plugin, or has COORD_SERVE=1. Both are true of a server's master too.
-    LOADED = auto()
-    #: The application has called `start`. A reloader runs that code too.
-    STARTED = auto()
-    #: It handles real requests.
-    REQUESTS = auto()
-    #: It is `coord worker`, which may share COORD_SERVE=0 with the web server.
-    DEDICATED = auto()
+_UNSERVED = (
+    "%s serves %s. %s declares this work but does not run it, because %s. Start a worker that serves it, or check that "
+    "worker's log. If this process should serve it, call start(), or use a plugin from coord.contrib, which may wait "
+    "for the first request. COORD_SERVE=1 or 0 overrides the default."
+)
 
 
-class Exemption(NamedTuple):
-    """Why a process does not serve."""
+class KitMode(Enum):
+    """How `coord.testing` uses a coordinator. Its results do not depend on the runner's processes or variables."""
 
-    reason: str
-    #: If its work has had no server for this many seconds, the process serves after all. Earlier releases let every
-    #: process serve, so a program may have declared its work only there.
-    fallback_after: float = math.inf
-    #: Whether the fallback ends once other processes serve all of the work.
-    hands_back: bool = False
+    GROUP = auto()
+    #: Inside `in_memory`, a schedule runs only when it is called, and no recovery connects to a database.
+    IN_MEMORY = auto()
+    IN_MEMORY_WITHOUT_SERVING = auto()
 
 
 class ServedWork(Protocol):
@@ -87,10 +67,9 @@ class Serving:
         self._requests: set[tuple[int, Evidence]] = set()
         #: Why a plugin keeps this process from serving for now.
         self._suspended = ""
-        #: Set by `coord.testing`, so that results do not depend on the test runner's processes or environment.
-        self.always = False
-        #: Why `coord.testing` keeps this process from serving, whatever the application or a plugin requests.
-        self.disabled = ""
+        self.test_kit: KitMode | None = None
+        #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
+        self.ask_group: Callable[[], list[str]] | None = None
         #: The coordinator was running when this process was forked, and this process has not called `start`.
         self.inherited = False
         frameworks.flask_command()  # other threads cannot find it
@@ -100,10 +79,12 @@ class Serving:
         """Drop the state of the previous run of the coordinator."""
         self._loop: Loop | None = None
         self._work: dict[ServedWork, None] = {}
-        self._exemption: Exemption | None = None
+        #: The decision not to serve that is in effect.
+        self._exemption: Decision | None = None
         #: The exemption that is ignored because the work had no server.
-        self._waived: Exemption | None = None
-        self._check_at, self._unserved_since = -math.inf, math.inf
+        self._waived: Decision | None = None
+        self._check_at = -math.inf
+        self._unserved_since = math.inf
         self._wake_at = -math.inf
         #: The timer of `expect_start` has been set.
         self.expects_start = False
@@ -114,6 +95,10 @@ class Serving:
     def active(self) -> bool:
         """Whether work may run. Valid once the work has been added."""
         return self._exemption is None
+
+    @property
+    def is_in_memory(self) -> bool:
+        return self.test_kit in (KitMode.IN_MEMORY, KitMode.IN_MEMORY_WITHOUT_SERVING)
 
     @property
     def evidence(self) -> Evidence:
@@ -138,7 +123,6 @@ class Serving:
         if evidence <= self.evidence:
             return
         self._requests.add((os.getpid(), evidence))
-        _serving_pids.add(os.getpid())
         is_start = self.explicit and evidence is Evidence.STARTED
         if is_start and self.wanted is not False and (master := frameworks.master()) is not None:
             _log.warning(
@@ -154,34 +138,31 @@ class Serving:
     def expect_start(self, check: Callable[[], None]) -> None:
         """Call the method `check` once the coordinator should have started. Safe in a fork hook."""
         is_wanted = self.explicit and self.wanted
-        if self.expects_start or self.always or uwsgi.forks_without_hooks() or frameworks.is_dedicated_worker:
+        if self.expects_start or self.test_kit or uwsgi.forks_without_hooks() or frameworks.is_dedicated_worker:
             return
         if frameworks.is_test_run() and not is_wanted:
             return
         self.expects_start = True
         find = WeakMethod(check)
+
+        def call() -> None:
+            if (method := find()) is not None:
+                method()
+
         # A short script ends sooner, and stays quiet.
-        delayed.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, lambda: (find() or bool)())
+        delayed.call_later(forks.SETTLE_SECONDS if is_wanted else 3 * UNSERVED_SECONDS, call)
 
     def report_unstarted(self, name: str, work: list[str]) -> None:
-        """Warn unless this process is known not to be a worker. Asking the group could take a test run there."""
-        if self.explicit:
-            may_be_worker = not self._suspended and self.wanted is not False and frameworks.role() is None
-            may_be_worker = may_be_worker and not frameworks.is_command_beside_plugin()
-        else:
-            may_be_worker = self.exemption() is None
-        # A script that launches its own server, as with `uvicorn.run("main:app")`, leaves its handle unused. The server
-        # loads the application again, in this process or in children, and that copy reports a missing plugin.
-        has_serving_copy = os.getpid() in _serving_pids and is_main_imported_again()
-        is_launcher = has_serving_copy or frameworks.supervises_asgi_workers()
-        if may_be_worker and not is_launcher and not frameworks.is_test_run():
-            _log.warning(
-                "%s declares %s, but runs none of this work, because its coordinator has not started. Use a plugin "
-                "from coord.contrib, which may wait for the first request, or call start(). If only other processes "
-                "should run the work, set COORD_SERVE=0.",
-                name,
-                ", ".join(work),
-            )
+        """Warn if no other process serves the `work` of a coordinator that has not started. Blocks."""
+        if not decide(self._facts()._replace(evidence=Evidence.LOADED)).serves or frameworks.is_test_run():
+            return  # it is not meant to serve, and a test run must not connect to the real group
+        subject = "No reachable process"
+        with suppress(CoordError):
+            if self.ask_group is not None:
+                work = self.ask_group()
+                subject = "No process"
+        if work and self.evidence is Evidence.NONE and self._loop is None:
+            _log.warning(_UNSERVED, subject, ", ".join(work), name, "its coordinator has not started")
 
     def suspend(self, reason: str) -> None:
         """Start no work until this is called with an empty `reason`. Safe in a signal handler."""
@@ -192,34 +173,23 @@ class Serving:
         if (loop := self._loop) is not None and loop.running:
             loop.post(partial(self._apply, loop))
 
-    def exemption(self) -> Exemption | None:
-        """Return why this process does not serve, or None if it serves."""
-        if reason := self.disabled or self._suspended:
-            return Exemption(reason)
-        if self.always or self.evidence is Evidence.DEDICATED:
-            return None
-        if (wanted := self.wanted) is False:
-            return Exemption("COORD_SERVE=0 is set" if variables.text("serve") else "it has serve=False")
-        if self.evidence is Evidence.REQUESTS:
-            return None
-        if self.explicit:
-            return self._explicit_exemption(wanted)
-        if wanted:
-            return None
-        if self.inherited and forks.is_multiprocessing_child():
-            return Exemption("it is a multiprocessing child that has not called start()", _CHILD_SECONDS)
-        if (role := frameworks.role()) is None:
-            return None
-        seconds = {"master": UNSERVED_SECONDS, "child": _CHILD_SECONDS}.get(role.kind, math.inf)
-        return Exemption(role.reason, seconds, hands_back=role.kind == "master")
+    def decision(self) -> Decision:
+        return decide(self._facts())
 
-    def _explicit_exemption(self, wanted: bool | None) -> Exemption | None:
-        excluded = ("supervisor",) if self.evidence is Evidence.STARTED else ("supervisor", "master", "child")
-        if (role := frameworks.role()) and role.kind in excluded:
-            return Exemption(role.reason)
-        if self.awaits_request and not wanted:
-            return Exemption("start() has not been called, and no plugin has seen a server or a request")
-        return None
+    def _facts(self) -> Facts:
+        if self.test_kit is KitMode.IN_MEMORY_WITHOUT_SERVING:
+            return Facts(suspension="it is inside in_memory(serve=False)")
+        if self.test_kit:
+            return Facts(suspension=self._suspended, evidence=Evidence.DEDICATED)
+        return Facts(
+            suspension=self._suspended,
+            evidence=self.evidence,
+            setting=self.wanted,
+            is_explicit=self.explicit,
+            role=frameworks.role(),
+            is_other_program=self.explicit and frameworks.is_other_program(),
+            has_only_inherited=self.inherited and forks.is_multiprocessing_child(),
+        )
 
     def add(self, work: ServedWork, loop: Loop) -> None:
         if not loop.running:
@@ -236,11 +206,12 @@ class Serving:
         self._work.pop(work, None)
 
     def _apply(self, loop: Loop) -> None:
-        if (exemption := self.exemption()) == self._waived:
-            exemption = None
+        decision = self.decision()
+        exemption = None if decision.serves or decision == self._waived else decision
         if exemption == self._exemption:
             return
-        self._exemption, self._unserved_since = exemption, math.inf
+        self._exemption = exemption
+        self._unserved_since = math.inf
         if exemption is None:
             self._retract()
         self._set_unserved(loop, [])
@@ -258,11 +229,13 @@ class Serving:
     def _refresh(self, loop: Loop) -> None:
         self._apply(loop)
         self._keep_awake(loop)
-        if self.disabled or self._suspended:
+        if self.test_kit or self._suspended:
             return
-        checks = not self.active or (self._waived is not None and self._waived.hands_back)
+        # A master hands the work back once other processes serve all of it.
+        checks = not self.active or (self._waived is not None and self._waived.fallback == "master")
         if checks and (self._work or self.unserved) and loop.clock() >= self._check_at:
-            self._check_at, thread = math.inf, loop.executor("serving")
+            self._check_at = math.inf
+            thread = loop.executor("serving")
             thread.run(partial(self._check, loop, list(self._work)))
             thread.close()
 
@@ -278,7 +251,8 @@ class Serving:
 
     def _checked(self, loop: Loop, unserved: list[str] | None) -> None:
         """Act on the result of `_check`, which is None if the check failed."""
-        now, exemption = loop.clock(), self._exemption
+        now = loop.clock()
+        exemption = self._exemption
         # The jitter keeps two processes from handing the work back to each other at the same moment.
         self._check_at = now + _CHECK_SECONDS * random.SystemRandom().uniform(0.5, 1.0)
         if unserved == []:
@@ -293,7 +267,8 @@ class Serving:
         self._check_at = now
         self._unserved_since = min(self._unserved_since, now)
         arguments = ", ".join(unserved), loop.name, exemption.reason
-        if now >= self._unserved_since + exemption.fallback_after:
+        delay = _CHILD_SECONDS if exemption.fallback == "child" else UNSERVED_SECONDS
+        if exemption.fallback and now >= self._unserved_since + delay:
             _log.warning(
                 "No process serves %s, so %s now runs its background work, although %s. Declare the work in a "
                 "long-lived worker and call start() there, or pass serve=True if this process should run it. Forked "
@@ -305,12 +280,7 @@ class Serving:
         elif now >= self._unserved_since + UNSERVED_SECONDS:
             self._check_at = now + _CHECK_SECONDS
             if unserved != self.unserved:
-                _log.warning(
-                    "No process serves %s. %s declares this work but does not run it, because %s. Start a worker "
-                    "that serves it, or check that worker's log. If this process should serve it, set COORD_SERVE=1, "
-                    "or use a plugin from coord.contrib, which may wait for the first request.",
-                    *arguments,
-                )
+                _log.warning(_UNSERVED, "No process", *arguments)
             self._set_unserved(loop, unserved)
 
     def _retract(self) -> None:
@@ -320,7 +290,7 @@ class Serving:
     def _is_starting(self, loop: Loop) -> bool:
         """Return whether the application's startup is still in progress, as in the wait for a migration's lock."""
         requests = loop.engine.requests
-        is_waiting = len(requests) > requests.held or frameworks.has_loaded() is False or gunicorn.is_preloading()
+        is_waiting = len(requests) > requests.held or frameworks.is_loading()
         return self.awaits_request and is_waiting and not self.unserved
 
     def _set_unserved(self, loop: Loop, unserved: list[str]) -> None:

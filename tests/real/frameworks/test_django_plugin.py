@@ -82,18 +82,27 @@ def test_setup_declares_the_jobs_and_starts_nothing(project):
     assert not (project.directory / "coord-data").exists()
 
 
-@pytest.mark.parametrize(("arguments", "is_warned"), [("run_huey", False), ("runserver --noreload", True)])
-def test_only_a_server_is_expected_to_start_the_work(project, arguments, is_warned):
-    source = """
-from coord._platform import logs
-from coord.contrib.django import here
-
-here.schedule("job", 3600)(lambda: None)
-here._caller._check_started()
-logs.flush(60)
+RECOGNIZED = """
+from coord._process import frameworks
+print("found", frameworks.is_test_run(), getattr(frameworks.role(), "kind", None))
 """
-    (project.directory / "manage.py").write_text(PRELUDE + source)
-    assert ("runs none of this work" in project.python("manage.py", *arguments.split())) == is_warned
+
+
+@pytest.mark.parametrize(
+    ("argument", "program", "during_setup", "afterwards"),
+    [
+        ("check", "management.execute_from_command_line()", "False command", "False command"),
+        ("check", "django.setup()", "False command", "False None"),
+        ("test", "management.execute_from_command_line()", "True command", "True command"),
+        ("ci", "django.setup(); runner.DiscoverRunner().setup_test_environment()", "False None", "True None"),
+    ],
+)
+def test_commands_and_tests_are_recognized_under_any_name(project, argument, program, during_setup, afterwards):
+    imports = "import django\nfrom django.core import management\nfrom django.test import runner\n"
+    (project.directory / "shop/jobs.py").write_text(RECOGNIZED)
+    (project.directory / "shop-manage").write_text(imports + program + RECOGNIZED)
+    found = [line for line in project.python("shop-manage", argument).splitlines() if line.startswith("found")]
+    assert found == [f"found {during_setup}", f"found {afterwards}"]
 
 
 def test_an_error_in_a_jobs_module_is_raised(project):

@@ -106,7 +106,7 @@ def test_only_the_outermost_plugin_starts_and_stops_the_work(here):
     @asynccontextmanager
     async def lifespan(app):
         async with asgi.lifespan(here)(app):
-            assert serving.exemption().reason == "the application is starting"
+            assert serving.decision().reason == "the application is starting"
             yield
         here.config["closed"] = True
 

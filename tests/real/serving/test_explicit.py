@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
-import sys
 
 import pytest
 
 import coord
 import coord.aio
+from coord._features import unserved
+from coord._platform import logs
 from coord._process import frameworks
 from coord._process.coordinators import serving
 from serving.test_rules import declare, script
@@ -120,10 +120,12 @@ def test_a_connected_handle_reports_its_work_until_another_process_serves(here, 
 def test_a_coordinator_that_never_starts_logs_a_warning(directory, monkeypatch, caplog, make):
     monkeypatch.setattr(frameworks, "is_pytest", False)
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.1)
-    here = make(directory)
+    monkeypatch.setattr(unserved, "_TIMEOUT_SECONDS", 0.1)
+    here = make(directory / "data")
     here.schedule("job", 1)(lambda: None)
-    until(lambda: "declares schedules, but runs none of this work" in caplog.text)
+    until(lambda: "No reachable process serves schedules" in caplog.text)
     assert here._caller.loop is None
+    assert not (directory / "data").exists()
 
 
 def test_a_test_that_only_imports_jobs_starts_no_timer(here):
@@ -143,37 +145,37 @@ coord.from_env(data_dir="data").schedule("job", 1)(lambda: print("ran"))
     assert not (directory / "data").exists()
 
 
-LAUNCHER = """
-import importlib, multiprocessing, sys
-import coord
-here = coord.from_env(data_dir=sys.argv[1])
-here.schedule("job", 3600)(lambda: None)
-
-def work(is_checked):
-    if sys.argv[2] != "no plugin":
-        importlib.import_module("launcher").here.start()
-    here._caller._check_started()
-    is_checked.wait()
-    coord._platform.logs.flush(60)
-
-if __name__ == "__main__":
-    if sys.argv[2] != "no server":
-        import uvicorn
-    context = multiprocessing.get_context("spawn")
-    is_checked = context.Event()
-    worker = context.Process(target=work, args=[is_checked])
-    worker.start()
-    here._caller._check_started()
-    is_checked.set()
-    worker.join()
-    sys.exit(worker.exitcode)
-"""
+def check_started(here, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(frameworks, "is_pytest", False)
+        patch.setattr(unserved, "_TIMEOUT_SECONDS", MAX_WAIT)
+        here._caller._check_started()
+    logs.flush(MAX_WAIT)
 
 
-@pytest.mark.parametrize("setup", ["plugin", "no plugin", "no server"])
-def test_a_script_that_launches_workers_is_warned_only_if_they_do_not_serve(directory, setup):
-    pytest.importorskip("uvicorn")
-    (directory / "launcher.py").write_text(LAUNCHER)
-    command = [sys.executable, directory / "launcher.py", directory / "data", setup]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=MAX_WAIT, check=True)
-    assert ("runs none of this work" in done.stderr) == (setup != "plugin"), done.stderr
+@pytest.mark.parametrize("keys", [None, coord.Keys.from_secret("0123456789abcdef" * 4)], ids=["plain", "keys"])
+def test_an_unused_handle_reports_only_the_work_that_no_process_serves(here, directory, monkeypatch, caplog, keys):
+    """It may belong to a script that launches a server, or to a command that runs beside one."""
+    declare(here)
+    with coord.from_env(data_dir=directory, registry=None, keys=keys) as worker:
+        check_started(here, monkeypatch)
+        assert UNSERVED in caplog.text
+        served = declare(worker)
+        until(lambda: len(served) == 3 and worker.config.keys("coord/serving/"))
+        caplog.clear()
+        check_started(here, monkeypatch)
+        assert "process serves" not in caplog.text
+        here.schedule("other", 1)(lambda: None)
+        check_started(here, monkeypatch)
+        assert "No process serves schedule 'other'." in caplog.text
+    assert here._caller.loop is None
+
+
+def test_an_unused_handle_is_checked_only_after_the_server_has_loaded(here, monkeypatch, caplog):
+    timers = []
+    declare(here)
+    monkeypatch.setattr(serving.delayed, "call_later", lambda seconds, function: timers.append(function))
+    monkeypatch.setattr(frameworks, "has_loaded", lambda: False)
+    check_started(here, monkeypatch)
+    assert "process serves" not in caplog.text
+    assert len(timers) == 1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
 from contextlib import ExitStack
 from types import SimpleNamespace
 
@@ -14,7 +13,7 @@ import coord
 from coord._platform import modules
 from coord._process import frameworks, gunicorn, instances, uwsgi
 from coord.contrib import _wsgi_start, wsgi
-from frameworks.server import run
+from frameworks.server import Server, run
 from serving.test_rules import declare, script
 from support.waiting import until
 
@@ -45,9 +44,9 @@ def test_the_name_of_a_package_is_not_enough_to_ignore_requests(here, monkeypatc
 
 
 def test_a_stop_before_the_delayed_start_is_final(here, monkeypatch):
+    monkeypatch.setattr(_wsgi_start.delayed, "call_later", lambda seconds, function, **conditions: function())
     monkeypatch.setattr(_wsgi_start, "time", SimpleNamespace(sleep=lambda seconds: here.stop()))
     wsgi.serve(here)
-    until(lambda: "coord-plugin" not in [thread.name for thread in threading.enumerate()])
     with pytest.raises(coord.ClosedError):
         here.config.get("key")
 
@@ -198,3 +197,30 @@ def test_a_test_run_stays_away_from_the_real_group(directory, runner):
     (directory / "test_shop.py").write_text(TEST)
     run(*runner.split(), directory=directory)
     assert not (directory / "real").exists()
+
+
+PATCHES_LATE = """
+import coord, flask
+from coord.contrib.flask import Coord
+
+here = coord.from_env(data_dir="data")
+here.schedule("job", 1)(lambda: print("the job ran", flush=True))
+app = flask.Flask("shop")
+app.get("/")(lambda: {})
+Coord(here, app)
+
+from gevent import monkey
+monkey.patch_all()
+"""
+
+
+@pytest.mark.parametrize("first_line", ["", "import gevent"])
+def test_gevent_may_patch_after_the_plugin(directory, first_line):
+    for name in ("flask", "gevent", "gunicorn"):
+        pytest.importorskip(name)
+    (directory / "late.py").write_text(first_line + PATCHES_LATE)
+    with Server(directory, "gunicorn", "late:app", "--chdir", str(directory), "--bind", "unix:{socket}") as server:
+        if not first_line:
+            until(lambda: "gevent was imported after coord's plugin" in server.log())
+            server.get("/")
+        until(lambda: "the job ran" in server.log())

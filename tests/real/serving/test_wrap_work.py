@@ -14,6 +14,7 @@ import pytest
 import coord
 import coord.aio
 from coord._platform import logs
+from coord._process.coordinators.serving import KitMode
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT, until
 
@@ -275,7 +276,7 @@ def test_no_function_starts_if_its_hold_ended_while_a_wrapper_was_entered(applic
 
 def test_calls_of_the_application_are_not_wrapped(application):
     node, wrapped = application.node, []
-    node._caller.runs_schedules = False
+    node._caller.serving.test_kit = KitMode.IN_MEMORY
     node.wrap_work(lambda work: nullcontext(wrapped.append(work)))
 
     def request():

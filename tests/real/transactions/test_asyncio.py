@@ -20,6 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 import coord
 import coord.aio
 from coord._features.transactions.participants.adapt import adapt
+from coord._process.coordinators.serving import KitMode
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import HookedParticipant
@@ -44,7 +45,7 @@ class App(AsyncExitStack):
     def __init__(self, here, server):
         super().__init__()
         self.here, self.server = coord.aio.Coordinator(here), server
-        here._caller.runs_recovery = False  # only `resolve` recovers, so that no round competes with it
+        here._caller.serving.test_kit = KitMode.IN_MEMORY  # only `resolve` recovers, so that no round competes with it
 
     def engine(self, driver, port=None, **options):
         engine = engine_of(driver, port or self.server.port, **options)

@@ -1,0 +1,93 @@
+"""Decides whether a process serves, which means that it runs schedules, leader hooks and shard functions.
+
+This module reads nothing. docs/reference/processes.md has the rules of `decide` as a table, in the same order.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum, auto
+from typing import Literal, NamedTuple
+
+
+class Evidence(IntEnum):
+    """Why a process should serve, from the weakest reason to the strongest."""
+
+    NONE = auto()
+    #: It has loaded an application with a plugin. That is true of a server's master too.
+    LOADED = auto()
+    #: The application has called `start`. A reloader runs that code too.
+    STARTED = auto()
+    #: It handles real requests.
+    REQUESTS = auto()
+    #: It is `coord worker`, which may share COORD_SERVE=0 with the web server, or it belongs to `coord.testing`.
+    DEDICATED = auto()
+
+
+#: The process forks a server's workers, runs tasks for its parent, only supervises a child, or runs a short command.
+Kind = Literal["master", "child", "supervisor", "command"]
+
+
+class Role(NamedTuple):
+    """What a process does instead of being a long-lived worker."""
+
+    kind: Kind
+    #: A clause for log messages.
+    reason: str
+
+
+class Facts(NamedTuple):
+    #: Why a plugin or the test kit holds the work back, or "".
+    suspension: str = ""
+    evidence: Evidence = Evidence.NONE
+    #: COORD_SERVE, or else the `serve` argument.
+    setting: bool | None = None
+    #: The handle is from `coord.from_env`.
+    is_explicit: bool = False
+    role: Role | None = None
+    #: The program may load a web application for another purpose, as a test runner or a Flask command does.
+    is_other_program: bool = False
+    #: This is a child of `multiprocessing` that has inherited a running coordinator, and has not called `start`.
+    has_only_inherited: bool = False
+
+
+class Decision(NamedTuple):
+    serves: bool
+    #: A clause for log messages.
+    reason: str
+    #: Set if the process serves after all when no other process does. Earlier releases let every process serve, so a
+    #: program may have declared its work only there.
+    fallback: Kind | None = None
+
+
+def decide(facts: Facts) -> Decision:
+    """Return whether the process serves while its coordinator is running, and why."""
+    role = facts.role
+    if facts.suspension:
+        return Decision(False, facts.suspension)
+    if facts.evidence is Evidence.DEDICATED:
+        return Decision(True, "it is a dedicated worker")
+    if facts.setting is False:
+        return Decision(False, "it has COORD_SERVE=0 or serve=False")
+    if facts.evidence is Evidence.REQUESTS:
+        return Decision(True, "it handles requests")
+
+    if facts.is_explicit:
+        if role and role.kind == "supervisor":
+            return Decision(False, role.reason)
+        if facts.evidence is Evidence.STARTED:
+            return Decision(True, "it has been started")
+        if role and role.kind in ("master", "child"):  # they inherit COORD_SERVE, and load the plugin
+            return Decision(False, role.reason)
+        if facts.setting:
+            return Decision(True, "it has COORD_SERVE=1")
+        if facts.evidence is Evidence.LOADED and not role and not facts.is_other_program:
+            return Decision(True, "it has loaded an application with a plugin")
+        return Decision(False, "start() has not been called, and no plugin has seen a server or a request")
+
+    if facts.setting:
+        return Decision(True, "it has COORD_SERVE=1 or serve=True")
+    if facts.has_only_inherited:
+        return Decision(False, "it is a multiprocessing child that has not called start()", "child")
+    if role:
+        return Decision(False, role.reason, role.kind if role.kind in ("master", "child") else None)
+    return Decision(True, "it may be a long-lived worker")

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.paths import expand_path
 from coord._platform.sockets import AF_UNIX, HAS_UNIX_SOCKETS
@@ -177,10 +178,9 @@ def is_ephemeral_port(port: int) -> bool:
     to that same port.
     """
     try:
-        with open("/proc/sys/net/ipv4/ip_local_port_range", encoding="ascii") as file:
-            lowest, highest = map(int, file.read().split())
-        with open("/proc/sys/net/ipv4/ip_local_reserved_ports", encoding="ascii") as file:
-            kept = [[int(end) for end in part.split("-")] for part in file.read().strip().split(",") if part]
+        lowest, highest = map(int, read_bytes("/proc/sys/net/ipv4/ip_local_port_range").split())
+        reserved = read_bytes("/proc/sys/net/ipv4/ip_local_reserved_ports").strip()
+        kept = [[int(end) for end in part.split(b"-")] for part in reserved.split(b",") if part]
     except (OSError, ValueError) as error:
         reraise_interrupt(error)
         return False

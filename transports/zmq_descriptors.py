@@ -7,6 +7,7 @@ the same moment, or the system is not Linux, they stay open in children. They ho
 
 from __future__ import annotations
 
+import io
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -103,7 +104,7 @@ def _are_of_libzmq(numbers: list[int], kinds: tuple[str, ...]) -> bool:
 
 
 def _watches(epoll: int, descriptor: int) -> bool:
-    with suppress(OSError), open(f"/proc/self/fdinfo/{epoll}", "rb") as file:
+    with suppress(OSError), io.open(f"/proc/self/fdinfo/{epoll}", "rb") as file:
         return any(line.split()[:2] == [b"tfd:", b"%d" % descriptor] for line in file)
     return False
 

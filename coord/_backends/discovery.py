@@ -16,7 +16,7 @@ from coord._consensus.raft.membership import is_name
 from coord._consensus.storage.directory import IDENTITY, DamagedIdentity, make, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._platform.clock import clock
-from coord._platform.files import remove, sync
+from coord._platform.files import read_bytes, remove, sync
 from coord._platform.interfaces import interface_addresses
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.ownership import keep_owner
@@ -45,8 +45,7 @@ def with_name(config: MemberConfig) -> MemberConfig:
         if not os.path.exists(path):
             _create_once(path, name or generate_name())
         if name is None:
-            with open(path, "rb") as file:
-                name = file.read(1024).decode("ascii", "replace").strip()
+            name = read_bytes(path, 1024).decode("ascii", "replace").strip()
     except OSError as error:
         reraise_interrupt(error)
         raise ConfigurationError(
@@ -70,7 +69,7 @@ def _create_once(path: str, name: str) -> None:
     """Atomically create the file that stores the member's name, unless another process creates it first."""
     descriptor, temporary = tempfile.mkstemp(prefix=f"{NAME_FILE}.", dir=os.path.dirname(path))
     try:
-        with open(descriptor, "w", encoding="ascii") as file:
+        with os.fdopen(descriptor, "w", encoding="ascii") as file:
             keep_owner(temporary, descriptor)
             file.write(f"{name}\n")
             file.flush()

@@ -45,6 +45,7 @@ from coord._member.replica import Replica, member_of
 from coord._member.worker_versions import WorkerVersions
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.files import read_bytes
 from coord._platform.gil import ContentionDetector
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.logs import Log
@@ -620,9 +621,6 @@ def _jitter() -> float:
 
 def _holder(path: str) -> str:
     """Return the PID of the process that holds or last held the data directory's lock, or "?" if it is unknown."""
-    try:
-        with open(os.path.join(path, LOCK), "rb") as file:
-            return file.read(32).decode("ascii", "replace").strip() or "?"
-    except OSError as error:
-        reraise_interrupt(error)
-        return "?"
+    with ignoring(OSError):
+        return read_bytes(os.path.join(path, LOCK), 32).decode("ascii", "replace").strip() or "?"
+    return "?"

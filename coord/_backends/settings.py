@@ -17,6 +17,7 @@ import coord.peer_list as peer_list
 from coord._backends.stores import Store, store_of
 from coord._consensus.security.keys import Keys, with_allowed
 from coord._platform import variables
+from coord._platform.files import read_bytes
 from coord._platform.passwords import without_passwords
 from coord._platform.paths import expand_path
 from coord._platform.strings import decode_settings, split_list, unquote
@@ -283,8 +284,7 @@ def _load_toml(path: str) -> dict[str, Any]:
         import tomllib
 
         try:
-            with open(path, "rb") as file:
-                return tomllib.loads(decode_settings(file.read()))
+            return tomllib.loads(decode_settings(read_bytes(path)))
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
         except (ValueError, RecursionError) as error:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coord._consensus.storage.directory import boot_id
 from coord._platform.clock import clock
 from coord._platform.descriptors import Descriptors
-from coord._platform.files import NO_FOLLOW, open_file, write_at
+from coord._platform.files import NO_FOLLOW, read_bytes, write_at
 from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 
@@ -84,8 +84,7 @@ def is_readable(directory: str) -> bool:
 def read_leases(directory: str) -> RecordedLeases:
     """Return the unexpired leases that earlier processes recorded in this data directory."""
     try:
-        with open(os.path.join(directory, _FILE), "rb", opener=open_file) as file:
-            boot, *times = file.read(_FILE_BYTES).decode().split()
+        boot, *times = read_bytes(os.path.join(directory, _FILE), _FILE_BYTES).decode().split()
         until, undelayed = map(float, times)
     except (OSError, ValueError):
         return RecordedLeases()

@@ -6,6 +6,7 @@ process, and afterwards the nearest subreaper or PID 1 adopts the detached proce
 
 from __future__ import annotations
 
+from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.posix import os, signal
 
@@ -45,8 +46,8 @@ def _receives_sigchld() -> bool:
     This asks the kernel, which also knows about handlers installed by C code. A blocked signal counts because it may be
     read with sigwait or signalfd.
     """
-    with open("/proc/self/status", "rb") as file:
-        masks = [int(line.split()[1], 16) for line in file if line.startswith((b"SigCgt:", b"SigBlk:"))]
+    lines = read_bytes("/proc/self/status").split(b"\n")
+    masks = [int(line.split()[1], 16) for line in lines if line.startswith((b"SigCgt:", b"SigBlk:"))]
     return any(mask >> (signal.SIGCHLD - 1) & 1 for mask in masks)
 
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 
 #: A variable that each platform sets in its containers.
@@ -60,8 +61,7 @@ def is_on_local_file_system(directory: str) -> bool:
 
 def _mount_of(directory: str) -> _Mount | None:
     try:
-        with open(_MOUNTS, "rb") as file:
-            lines = [line.split(b" ") for line in file]
+        lines = [line.split(b" ") for line in read_bytes(_MOUNTS).split(b"\n") if line]
         mounts = [_Mount(_path(line[3]), _path(line[4]), _path(line[line.index(b"-") + 1])) for line in lines]
     except (OSError, ValueError, IndexError) as error:
         reraise_interrupt(error)

@@ -1,11 +1,12 @@
 """Durable and owner-only files on every operating system. The docstrings in `posix_files` define the behaviour.
 
 All functions may raise OSError. If another process may rename or remove a file, open it with `open_file`, or pass that
-function to `open` as the `opener`. On Windows, any other open file makes those operations fail.
+function to `io.open` as the `opener`. On Windows, any other open file makes those operations fail.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from typing import IO, Any
@@ -42,4 +43,10 @@ restrict_command = _system.restrict_command
 def open_stream(path: str, flags: int, mode: str, **options: Any) -> IO[Any]:
     """Open a file with `open_file` and exactly these flags. `mode` and `options` are those of `open`."""
     # If `open` fails, it closes its opener's file descriptor, but not one that it was passed.
-    return open(path, mode, opener=lambda *_: open_file(path, flags), **options)
+    return io.open(path, mode, opener=lambda *_: open_file(path, flags), **options)
+
+
+def read_bytes(path: str, limit: int = -1) -> bytes:
+    """Return a file's contents, or only the first `limit` bytes."""
+    with io.open(path, "rb", opener=open_file) as file:
+        return file.read(limit)

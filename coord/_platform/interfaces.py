@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import ipaddress
 import os
 import socket
@@ -28,7 +29,7 @@ def interface_addresses() -> list[str]:
             for _, name in socket.if_nameindex():
                 with ignoring(OSError):  # the interface has no IPv4 address
                     packed.append(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
-        with ignoring(OSError), open(_IPV6_ADDRESSES, "rb") as file:
+        with ignoring(OSError), io.open(_IPV6_ADDRESSES, "rb") as file:
             packed += [bytes.fromhex(line[:32].decode()) for line in file]
     found = dict.fromkeys(map(ipaddress.ip_address, packed))
     return [str(address) for address in found if not address.is_loopback and not address.is_link_local]

@@ -71,11 +71,9 @@ class ProcessIdentity(NamedTuple):
 
 def this_process() -> ProcessIdentity | None:
     """Return the identity of the current process, or None if the system does not provide it."""
-    try:
+    with ignoring(OSError, ValueError, IndexError):
         return ProcessIdentity(_host(), os.getpid(), _started(os.getpid()))
-    except (OSError, ValueError, IndexError) as error:
-        reraise_interrupt(error)
-        return None
+    return None
 
 
 def publish(number: int) -> tuple[ProcessIdentity, ProcessLock]:
@@ -208,8 +206,8 @@ def has_only_zombies(group: int) -> bool:
 def _host() -> str:
     if os.readlink("/proc/self") != str(os.getpid()):
         raise PermissionError(errno.EPERM, "/proc shows another pid namespace")
-    with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-        return f"{file.read().strip()}/{os.stat('/proc/self/ns/pid').st_ino}"
+    boot = files.read_bytes("/proc/sys/kernel/random/boot_id").decode("ascii").strip()
+    return f"{boot}/{os.stat('/proc/self/ns/pid').st_ino}"
 
 
 def _started(pid: int) -> int:
@@ -217,8 +215,7 @@ def _started(pid: int) -> int:
 
 
 def _status(pid: int) -> list[bytes]:
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        return file.read().rpartition(b")")[2].split()
+    return files.read_bytes(f"/proc/{pid}/stat").rpartition(b")")[2].split()
 
 
 class ProcessRegistry:
@@ -284,10 +281,10 @@ def attached(path: str) -> dict[str, ProcessIdentity]:
     Malformed lines are ignored, because the last line may be truncated.
     """
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            rows = [line.split() for line in file.read(_FILE_BYTES_MAX).splitlines()]
+        text = files.read_bytes(path, _FILE_BYTES_MAX).decode(errors="replace")
     except OSError:
         return {}
+    rows = [line.split() for line in text.splitlines()]
     return {
         row[3]: ProcessIdentity(row[0], int(row[1]), int(row[2]))
         for row in rows

@@ -7,6 +7,7 @@ one history, because the processes share a clock (`coord._platform.clock`).
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import threading
@@ -191,7 +192,7 @@ class History:
         self._retired: set[tuple[str, str]] = set()
         self._generations: dict[str, int] = {}
         # Unbuffered and for appending: written lines survive a kill, and lines of several threads do not mix.
-        self._file: IO[bytes] | None = None if path is None else open(path, "ab", buffering=0)  # noqa: SIM115
+        self._file: IO[bytes] | None = None if path is None else io.open(path, "ab", buffering=0)  # noqa: SIM115
 
     def close(self) -> None:
         """Close the file. Idempotent."""
@@ -342,7 +343,7 @@ class History:
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the history to a new file at `path`, which `load` can read."""
-        with self._lock, open(path, "xb") as file:
+        with self._lock, io.open(path, "xb") as file:
             for operation in self._operations:
                 file.write(_line(_begin_record(operation)))
                 if self._busy.get((operation.process, operation.client)) is not operation:
@@ -358,7 +359,7 @@ class History:
         ignored, because it means that the process was killed while writing."""
         history = cls()
         for path in paths:
-            with open(path, "rb") as file:
+            with io.open(path, "rb") as file:
                 history._load(file.read().split(b"\n")[:-1], path)
         return history
 

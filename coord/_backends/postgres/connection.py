@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 from collections.abc import Callable
 from functools import partial
@@ -169,6 +170,6 @@ class Connection(Wakeups):
         self.poller.abandon()
         if self._open is not None and not self._open.connection.closed:
             # Closing sends a Terminate message, which must not reach the parent's server process.
-            with open(os.devnull) as null:
+            with io.open(os.devnull) as null:
                 os.dup2(null.fileno(), self._open.connection.pgconn.socket, inheritable=False)
         self.drop("this process was forked")

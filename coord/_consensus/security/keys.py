@@ -6,6 +6,7 @@ to public keys. `coord.transports.curve` implements the encryption.
 
 from __future__ import annotations
 
+import io
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -212,7 +213,7 @@ def generate(path: str) -> str:
     Raises FileExistsError if the file exists, and another OSError if it cannot be written.
     """
     secret = new_secret()
-    with open(path, "x", encoding="ascii", newline="\n", opener=files.open_file) as file:
+    with io.open(path, "x", encoding="ascii", newline="\n", opener=files.open_file) as file:
         file.write(f"# coord: a secret key. Anyone who can read this file can impersonate its owner.\n{secret.hex()}\n")
         file.flush()
         files.sync(file.fileno())
@@ -291,7 +292,7 @@ def _read_list(path: str) -> list[TrustedKey]:
 def _read(path: str, check_access: Callable[[str, int], None]) -> str:
     """Return the text of a file, after passing its path and file descriptor to `check_access`."""
     try:
-        with open(path, "rb", opener=files.open_file) as file:
+        with io.open(path, "rb", opener=files.open_file) as file:
             text = _decode(path, file.read(_FILE_BYTES_MAX + 1))
             check_access(path, file.fileno())
     except OSError as error:

@@ -23,7 +23,8 @@ from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._consensus.storage.snapshots import PREFIX as SNAPSHOT_PREFIX
 from coord._platform import file_locks
 from coord._platform.descriptors import Descriptors
-from coord._platform.interrupts import reraise_interrupt
+from coord._platform.files import read_bytes
+from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.ownership import LOCK as LOCK
 from coord._platform.paths import without_trailing_slash
 from coord.errors import ConfigurationError, IdentityError, StorageError
@@ -287,12 +288,9 @@ def directory_lost(path: str) -> StorageError:
 
 def boot_id() -> bytes:
     """Return the random ID of this machine's current boot, or empty bytes if the system provides none."""
-    try:
-        with open(_BOOT_ID, "rb") as file:
-            return file.read(_BOOT_BYTES_MAX).strip()
-    except OSError as error:
-        reraise_interrupt(error)
-        return b""
+    with ignoring(OSError):
+        return read_bytes(_BOOT_ID, _BOOT_BYTES_MAX).strip()
+    return b""
 
 
 def make(files: Files, path: str) -> None:

@@ -289,6 +289,16 @@ def test_a_library_has_one_door(library: str) -> None:
     assert not {name for name in users if not any(within(name, door) for door in DOORS[library])}
 
 
+def test_only_commands_call_the_builtin_open() -> None:
+    """An application's tests may replace it with `mock_open`. Use `io.open` or `coord._platform.files`."""
+    found = {
+        name: {f"line {line}" for line, call in calls(path) if call in ("open", "builtins.open")}
+        for name, path in SOURCES.items()
+        if not within(name, "coord.cli") and name != "coord.metrics.siblings"
+    }
+    assert not offenders(found)
+
+
 def test_what_never_appears() -> None:
     found = {}
     for path in [*SOURCES.values(), *EXAMPLES.values()]:

@@ -8,9 +8,9 @@ with the number of call sites and the problems found.
 from __future__ import annotations
 
 import _thread
-import builtins
 import errno
 import faulthandler
+import io
 import json
 import os
 import select
@@ -52,7 +52,7 @@ CALLS: list[tuple[Any, str, Callable[[], Exception]]] = [
     (os, "dup", no_descriptor),
     (os, "eventfd", no_descriptor),
     (os, "pidfd_open", no_descriptor),
-    (builtins, "open", no_descriptor),
+    (io, "open", no_descriptor),
     (socket.socket, "__init__", no_descriptor),
     (socket.socket, "accept", no_descriptor),
     (select, "poll", no_descriptor),

@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 import threading
+from unittest import mock
 
 import pytest
 
@@ -43,6 +44,14 @@ def test_each_block_has_an_empty_group(kind, tmp_path):
         with pytest.raises(coord.ClosedError):
             here.config.get("k")
     assert here.name == name
+
+
+def test_the_first_lock_does_not_use_a_mocked_open(tmp_path):
+    here = coord.from_env(data_dir=tmp_path, registry=None)
+    mocked = mock.mock_open(read_data="a message")
+    with in_memory(here, serve=False), mock.patch("builtins.open", mocked), here.lock("mailbox", timeout=TIMEOUT):
+        pass
+    mocked.assert_not_called()
 
 
 def test_serve_false_runs_no_hook_or_shard_function_but_a_nested_block_does(tmp_path, monkeypatch):

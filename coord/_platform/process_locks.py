@@ -12,11 +12,9 @@ import sys
 import time
 from typing import NamedTuple
 
-from coord._platform import files
 from coord._platform.clock import clock
-from coord._platform.descriptors import Descriptors
-from coord._platform.file_locks import lock, try_lock
 from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.lock_files import LockFile, probe
 from coord._platform.logs import Log
 from coord._platform.temporary import own_directory, temporary_root, user_id
 
@@ -24,7 +22,6 @@ _log = Log("coord.session")
 
 #: Several processes may need a dead process's file, so it stays until the directory has more files than this.
 _FILES_MAX = 512
-_FILE_BYTES_MAX = 1024
 #: Seconds between updates of a file's time, which keep cleaners of temporary files from removing it.
 _TOUCH_SECONDS = 60.0
 #: Seconds by which two estimates of one boot time may differ, because the wall clock gets adjusted.
@@ -40,23 +37,18 @@ class Record(NamedTuple):
     content: str
 
 
-class ProcessLock:
-    """Held from construction until `release`, exit or exec. A forked child does not inherit it."""
+class ProcessLock(LockFile):
+    """A lock file in this user's temporary directory, acquired on construction."""
 
     def __init__(self, name: str, content: str) -> None:
         """Create the lock with a unique name and one line of content. A failure is only logged."""
-        self._pid = os.getpid()
-        self._files = Descriptors()
-        self._descriptor = -1
-        self._path = ""
+        super().__init__()
         self._touched_at = clock()
         try:
             directory = own_directory(_directory(), create=True)
             _sweep(directory)
-            self._path = os.path.join(directory, name)
-            self._descriptor = self._files.open(self._path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
-            lock(self._descriptor)
-            files.write_at(self._descriptor, f"{_stamp(self._descriptor)}\n{_booted_at()}\n{content}\n".encode(), 0)
+            file_id = self.acquire(os.path.join(directory, name), os.O_EXCL)
+            self.write(f"{_stamp(file_id)}\n{_booted_at()}\n{content}\n".encode())
         except OSError as error:
             self.release()
             reraise_interrupt(error)
@@ -71,44 +63,22 @@ class ProcessLock:
         if clock() - self._touched_at >= _TOUCH_SECONDS:
             self._touched_at = clock()
             with ignoring(OSError):
-                os.utime(self._path)
-
-    def release(self) -> None:
-        """Remove the lock. Idempotent, and without effect in a forked child."""
-        if self._descriptor >= 0 and os.getpid() == self._pid:
-            with ignoring(OSError):
-                files.remove(self._path)
-            with ignoring(OSError):
-                self._files.close(self._descriptor)
-        self._descriptor = -1
+                os.utime(self.path)
 
 
 def read(name: str) -> Record | None:
     """Return the state of a lock, or None if its file is missing, incomplete, a copy, or from another machine."""
     with ignoring(OSError, ValueError):
-        is_held, stamp, data = _probe(os.path.join(own_directory(_directory()), name))
-        recorded_stamp, booted_at, content, _ = data.decode().split("\n")
-        if recorded_stamp == stamp:
-            return Record(is_held, abs(float(booted_at) - _booted_at()) <= _BOOT_TOLERANCE, content)
+        found = probe(os.path.join(own_directory(_directory()), name))
+        stamp, booted_at, content, _ = found.data.decode().split("\n")
+        if stamp == _stamp(found.file_id):
+            return Record(found.is_held, abs(float(booted_at) - _booted_at()) <= _BOOT_TOLERANCE, content)
     return None
 
 
-def _probe(path: str) -> tuple[bool, str, bytes]:
-    """Return whether the file is locked, the stamp that it should contain, and its contents."""
-    opened = Descriptors()
-    descriptor = opened.open(path, os.O_RDONLY | files.NO_FOLLOW | files.NO_BLOCK)
-    try:
-        # The lock is shared, so that concurrent checks do not mistake each other for the owner.
-        is_held = not try_lock(descriptor, shared=True)
-        return is_held, _stamp(descriptor), files.read_at(descriptor, _FILE_BYTES_MAX, 0)
-    finally:
-        opened.close(descriptor)
-
-
-def _stamp(descriptor: int) -> str:
-    # A copy is unlocked while the process lives. So is the original on another client of some network file systems.
-    status = os.fstat(descriptor)
-    return f"{socket.gethostname()!a} {status.st_dev} {status.st_ino}"
+def _stamp(file_id: str) -> str:
+    # On some network file systems, a held file appears unlocked to other machines.
+    return f"{socket.gethostname()!a} {file_id}"
 
 
 def _booted_at() -> float:
@@ -124,8 +94,7 @@ def _sweep(directory: str) -> None:
     with ignoring(FileNotFoundError):  # another process is sweeping or stopping, so the next one tries again
         for entry in sorted(entries, key=lambda entry: entry.stat().st_mtime)[: -_FILES_MAX // 2]:
             with ignoring(OSError):
-                if not _probe(entry.path)[0]:
-                    files.remove(entry.path)
+                probe(entry.path, remove_if_free=True)
 
 
 def _directory() -> str:

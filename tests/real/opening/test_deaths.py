@@ -289,7 +289,7 @@ def test_the_records_of_dead_processes_stay_bounded(tmp_path: Path, monkeypatch:
 def test_closing_a_liveness_lock_is_not_taken_for_an_exec(tmp_path: Path) -> None:
     own = this_process()
     (tmp_path / "clients").write_text(f"{own.host} {own.pid} {own.started} w~1\n")
-    LivenessLock(str(tmp_path), "1")._unlock()
+    LivenessLock(str(tmp_path), "1").close()
     owners = resumed(tmp_path)
     assert not len(owners)
     second = LivenessLock(str(tmp_path), "2")

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from coord._platform import process_locks, processes
+from coord._consensus.storage import liveness
+from coord._platform import files, process_locks, processes
 from coord._platform.processes import has_exited, is_abandoned, is_running, look_up, publish
 from support.waiting import MAX_WAIT, until
 
@@ -128,6 +129,24 @@ def test_only_the_original_file_on_its_own_machine_is_proof(dead, change, monkey
 
 
 @without_proc
+def test_lock_files_have_the_formats_that_released_workers_read(system, monkeypatch, tmp_path):
+    def file_id(path):
+        return f"{path.stat().st_dev} {path.stat().st_ino}"
+
+    def content(path):
+        return files.read_bytes(str(path)).decode()
+
+    monkeypatch.setattr(socket, "gethostname", lambda: "machine")
+    monkeypatch.setattr(process_locks, "_booted_at", lambda: 1.5)
+    monkeypatch.setattr(liveness, "boot_id", lambda: b"boot")
+    with ExitStack() as stack:
+        stack.callback(publish(NUMBER)[1].release)
+        assert content(lock_file()) == f"'machine' {file_id(lock_file())}\n1.5\nlock {os.getpid()} {NUMBER}\n"
+        stack.callback(liveness.LivenessLock(str(tmp_path), "w", 6).release)
+        assert content(tmp_path / "alive-w") == f"6\n      boot {file_id(tmp_path / 'alive-w')}\n"
+
+
+@without_proc
 def test_a_lock_is_proof_only_for_its_own_process(dead):
     assert not has_exited(dead._replace(pid=1 << 30))
 
@@ -204,7 +223,7 @@ def test_a_directory_that_others_can_write_is_not_used(dead):
 
 @without_proc
 def test_a_read_only_file_system_gives_no_proof(system, monkeypatch):
-    monkeypatch.setattr(process_locks.files, "make_private_directory", fail)
+    monkeypatch.setattr(files, "make_private_directory", fail)
     process, lock = publish(NUMBER)
     assert not is_running(process) and look_up(NUMBER) is None
     lock.release()

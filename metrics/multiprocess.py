@@ -8,9 +8,8 @@ writes the metrics of all workers.
 
 from __future__ import annotations
 
-import os
-import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
 
 from prometheus_client.metrics_core import Metric
@@ -21,6 +20,7 @@ from coord._platform.forks import ForkGuard
 from coord._platform.logs import Log
 from coord.metrics.collector import MetricsSource, NodeCollector
 from coord.metrics.multiprocess_files import COUNTER_TYPES, NodeFiles, encode_key, matching, remove_expired
+from coord.metrics.periodic_writer import PeriodicWriter
 from coord.metrics.shared import SharedSource
 
 _log = Log("coord.metrics")
@@ -32,52 +32,41 @@ _EXPIRY_INTERVAL_SECONDS = 3.0
 _Key = tuple[str, frozenset[tuple[str, object]]]
 
 
-class MultiprocessWriter:
+class MultiprocessWriter(PeriodicWriter):
     """Copies one node's metrics to prometheus_client's multiprocess files until `close` is called."""
 
     def __init__(self, source: MetricsSource, guard: ForkGuard) -> None:
+        super().__init__(f"coord-metrics-{source.name}", _INTERVAL_SECONDS)
         self._collector = NodeCollector()
         self._collector.add(source)
-        self._source, self._guard = source, guard
+        self._source = source
+        self._guard = guard
         self._files = NodeFiles(source.group, source.name)
         self._expire_at = clock()
         #: The part of each counter that is already in the files, by `_key`. A `SharedSource` does not start at zero,
         #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
-        self._failures = 0
-        self._pid = os.getpid()
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._work, name=f"coord-metrics-{source.name}", daemon=True)
-        self._thread.start()
+        self.start()
 
-    def close(self) -> None:
-        """Write the final counts, and remove the gauges. Blocks for at most a second."""
-        self._stopping.set()
-        self._thread.join(_INTERVAL_SECONDS)
+    def _warn(self, error: Exception) -> None:
+        if self._stopping.is_set():
+            return  # the application may remove the directory at exit
+        if isinstance(error, OSError):
+            _warn_once(str(error.strerror or error), "Check that the directory is writable and has free space")
+        else:
+            _warn_once(repr(error), "If prometheus_client was upgraded, downgrade it or upgrade coord")
 
-    def _work(self) -> None:
-        while not self._stopping.is_set():
+    def _finish(self) -> None:
+        """Write the final counts, and remove the gauges. Ignore failures, because the directory may be gone."""
+        with suppress(Exception):
             self._write()
-            self._stopping.wait(_INTERVAL_SECONDS)
-            if os.getpid() != self._pid:
-                return  # under gevent the thread is a greenlet, which continues in a forked child
-        self._write()
         self._collector.remove(self._source)
-        self._write()
+        with suppress(Exception):
+            self._write()
 
     def _write(self) -> None:
-        try:
-            with self._guard.lock:
-                self._write_all()
-            self._failures = 0
-        except Exception as error:
-            self._failures += 1
-            # The application may empty the directory during one write, and remove it at exit.
-            if self._failures == 2 and not self._stopping.is_set():
-                if isinstance(error, OSError):
-                    _warn_once(str(error.strerror or error), "Check that the directory is writable and has free space")
-                else:
-                    _warn_once(repr(error), "If prometheus_client was upgraded, downgrade it or upgrade coord")
+        with self._guard.lock:
+            self._write_all()
 
     def _write_all(self) -> None:
         if clock() >= self._expire_at:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import hashlib
 import os
 import socket
-import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -22,6 +21,7 @@ from coord._platform import files
 from coord._platform.logs import Log
 from coord._platform.temporary import is_own_file, own_directory, temporary_root, user_id
 from coord.metrics.families import Key
+from coord.metrics.periodic_writer import PeriodicWriter
 
 _log = Log("coord.metrics")
 
@@ -41,10 +41,11 @@ class Sibling(NamedTuple):
         return self.numbers
 
 
-class SiblingSource:
+class SiblingSource(PeriodicWriter):
     """Implements `MetricsSource` for this process, and copies its metrics to a file from `start` until `close`."""
 
     def __init__(self, group: str, name: str, read: Callable[[], Mapping[Key, float]], address: str) -> None:
+        super().__init__("coord-metrics", _INTERVAL_SECONDS)
         self.group = group
         self.name = name
         self.read = read
@@ -54,24 +55,14 @@ class SiblingSource:
         self._path = Path(temporary_root(), f"coord-metrics-{digest}")
         self._file_name = os.urandom(8).hex()
         self._written = b""
-        self._pid = os.getpid()
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="coord-metrics", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def close(self) -> None:
-        """Remove this process's file. Blocks for at most a second."""
-        self._stopping.set()
-        if self._thread.is_alive():
-            self._thread.join(_INTERVAL_SECONDS)
 
     def siblings(self) -> list[Sibling]:
         """Return the metrics of the other live processes."""
+        if not self.runs_here():
+            return []
         found = []
         with suppress(OSError):  # the thread logs the problem
-            for path in self._directory().iterdir() if os.getpid() == self._pid else ():
+            for path in self._directory().iterdir():
                 with suppress(OSError, ValueError, TypeError):  # just removed, or damaged
                     if path.name != self._file_name and not path.suffix and not _is_stale(path):
                         group, name, numbers = msgpack.unpackb(_read(path), use_list=False, strict_map_key=False)
@@ -81,23 +72,15 @@ class SiblingSource:
     def _directory(self, *, create: bool = False) -> Path:
         return Path(own_directory(str(self._path), create=create))
 
-    def _run(self) -> None:
-        failures = 0
-        while not self._stopping.is_set():
-            try:
-                self._write()
-                failures = 0
-            except Exception as error:
-                failures += 1
-                if failures == 2:  # one write may fail because an exiting sibling removes the empty directory
-                    _log.warning(
-                        "Cannot share metrics with the other workers: %s. The metrics port shows only one worker, so "
-                        "alerts may be wrong. Set TMPDIR to a writable directory.",
-                        error,
-                    )
-            self._stopping.wait(_INTERVAL_SECONDS)
-            if os.getpid() != self._pid:
-                return  # under gevent the thread is a greenlet, which continues in a forked child
+    def _warn(self, error: Exception) -> None:
+        _log.warning(
+            "Cannot share metrics with the other workers: %s. The metrics port shows only one worker, so "
+            "alerts may be wrong. Set TMPDIR to a writable directory.",
+            error,
+        )
+
+    def _finish(self) -> None:
+        """Remove this process's file, and the directory if it is then empty."""
         with suppress(OSError):
             (self._directory() / self._file_name).unlink()
             self._directory().rmdir()

@@ -7,6 +7,7 @@ no data directory, so each one copies its metrics to a file in a temporary direc
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 import socket
 import time
@@ -99,14 +100,14 @@ class SiblingSource(PeriodicWriter):
             return
         temporary = path.with_suffix(".tmp")
         temporary.unlink(missing_ok=True)  # an existing file would keep its permissions
-        with open(temporary, "xb", opener=files.open_file) as file:
+        with os.fdopen(files.open_file(str(temporary), os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
             file.write(content)
         files.replace(str(temporary), str(path))
         self._written = content
 
 
 def _read(path: Path) -> bytes:
-    with open(path, "rb", opener=files.open_file) as file:
+    with io.FileIO(path, opener=files.open_file) as file:
         if not is_own_file(file.fileno()):
             raise PermissionError(f"{path} is not a private file of this user")
         return file.read()

@@ -4,6 +4,7 @@ import errno
 import socket
 import threading
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -77,3 +78,9 @@ def test_siblings_share_metrics(tmp_path, monkeypatch):
         writer.start()
         reader = SiblingSource("group", "reader", dict, "port")
         until(lambda: [sibling.name for sibling in reader.siblings()] == ["writer"], "the other's metrics")
+
+
+def test_siblings_share_metrics_while_the_application_mocks_open(tmp_path, monkeypatch):
+    with mock.patch("builtins.open", mock.mock_open()) as mocked:
+        test_siblings_share_metrics(tmp_path, monkeypatch)
+    mocked.assert_not_called()

@@ -48,7 +48,6 @@ from coord._consensus.wire.frame import (
     CRC,
     CRC_END,
     CRC_START,
-    HEADER_BYTES,
     HEADERS_KEPT,
     NUMBER_LIMIT,
     PREAMBLE_CRCS,
@@ -86,8 +85,6 @@ from coord._consensus.wire.peer_messages import (
 )
 from coord._consensus.wire.version import OLDEST
 
-#: The maximum bytes that a frame adds to the batches, entries or snapshot data that it carries.
-FRAME_OVERHEAD_BYTES = HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
 #: The maximum size of a string in a message, such as a reason. Longer strings are truncated.
 TEXT_BYTES_MAX = 512
 #: Enough for about a hundred members. It limits the memory that msgpack allocates for a malicious frame.

@@ -7,6 +7,7 @@ import pytest
 from coord._consensus.storage import records
 from storage.builders import PATH, appended, fresh_storage, open_storage, take_snapshot
 from support.disk_faults import content_hash, crash_subsets
+from support.storage_state import segment_count
 
 PIECES = [b"%0100d" % number for number in range(1, 13)]
 
@@ -38,7 +39,7 @@ def test_every_crash_point():
     disk.before = crash
     work(storage)
     assert len(seen) > 100
-    assert storage.segment_count <= 3
+    assert segment_count(storage) <= 3
 
 
 def test_one_sync_for_entries_and_promises():

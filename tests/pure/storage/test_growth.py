@@ -8,6 +8,7 @@ from coord._consensus.storage import wal
 from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import PATH, appended, open_storage, put, take_snapshot
+from support.storage_state import reserve_held
 
 MIB = 1 << 20
 
@@ -73,7 +74,7 @@ def test_a_full_disk_continues_in_smaller_segments(has_snapshot: bool) -> None:
     if has_snapshot:
         take_snapshot(storage, 28, 1)
     fill(storage, 29, 42)
-    assert not storage.reserve_held
+    assert not reserve_held(storage)
 
 
 def test_a_reserve_that_cannot_grow_is_kept() -> None:
@@ -82,5 +83,5 @@ def test_a_reserve_that_cannot_grow_is_kept() -> None:
     fill(storage, 1, 12)
     disk.capacity = disk.used() + 2 * MIB
     fill(storage, 13, 13)
-    assert storage.reserve_held
+    assert reserve_held(storage)
     assert sizes(disk, "reserve") == [1]

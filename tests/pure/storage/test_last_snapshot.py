@@ -22,6 +22,7 @@ from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 from support.disk_faults import crash_states
+from support.storage_state import reserve_held
 
 ENOUGH = snapshots._LAST_ENTRIES
 
@@ -124,7 +125,7 @@ def test_a_full_disk_costs_neither_the_reserve_nor_anything_else(nth: int) -> No
     put(storage, appended(1, 1, 1))
     disk.fail("write", nth, errno.ENOSPC)
     stop(storage)
-    assert storage.reserve_held and storage.failure is None
+    assert reserve_held(storage) and storage.failure is None
     assert found(disk)[0] is None
 
 

@@ -30,6 +30,7 @@ from storage.builders import (
 )
 from storage.crash_runner import ModelState
 from support.disk_faults import crash_states
+from support.storage_state import reserve_held, segment_count
 
 
 def segments(disk: MemoryDisk) -> list[str]:
@@ -216,7 +217,7 @@ def test_restarts_do_not_pile_up_segments() -> None:
         disk, storage, recovered = recovered_after_cut(disk)
         assert recovered.batches == [batch(1, 1)]
     assert len(segments(disk)) == 1
-    assert storage.segment_count == 1
+    assert segment_count(storage) == 1
     assert storage.log_bytes == 600
 
 
@@ -384,14 +385,14 @@ def filled(disk: MemoryDisk) -> tuple[DiskStorage, int]:
     """A storage that waits for room, and how many entries it has acknowledged."""
     storage = open_storage(disk)
     storage.recover()
-    assert storage.reserve_held
+    assert reserve_held(storage)
     index = 0
     while not storage.full:
         index += 1
         assert index < 100 and storage.failure is None
         put(storage, appended(index, index, 1, size=100))
     assert storage.durable() == index - 1
-    assert not storage.reserve_held
+    assert not reserve_held(storage)
     assert len(segments(disk)) >= 5
     return storage, index - 1
 
@@ -432,7 +433,7 @@ def test_a_member_stopped_on_a_full_disk_has_kept_what_it_acknowledged() -> None
     storage = open_storage(disk)
     recovered = storage.recover()
     assert recovered.batches[-1].last == acknowledged
-    assert storage.reserve_held
+    assert reserve_held(storage)
 
 
 def test_the_reserve_lets_a_snapshot_through_and_compaction_takes_it_back() -> None:
@@ -444,9 +445,9 @@ def test_the_reserve_lets_a_snapshot_through_and_compaction_takes_it_back() -> N
     take_snapshot(storage, 10, 1, size=30)
     disk.capacity = used(disk) + 500
     take_snapshot(storage, 20, 1, size=700)
-    assert not storage.reserve_held
+    assert not reserve_held(storage)
     storage.compact(20)
-    assert storage.reserve_held
+    assert reserve_held(storage)
     assert storage.failure is None
 
 

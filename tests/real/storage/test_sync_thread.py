@@ -19,6 +19,7 @@ from coord._consensus.storage.recovery import read_log
 from coord._consensus.storage.wal import WriteAheadLog
 from coord.errors import IdentityError
 from storage.builders import appended, batch, open_storage, put, take_snapshot
+from support.storage_state import segment_count
 from support.waiting import MAX_WAIT
 
 
@@ -228,7 +229,7 @@ def test_rolls_compacts_and_comes_back(tmp_path: Path) -> None:
     progress.until(lambda: storage.durable() == 300)
     storage.close()
     assert storage.failure is None
-    assert storage.segment_count < 15
+    assert segment_count(storage) < 15
     again = open_storage(OsFiles(), f"{tmp_path}/m")
     recovered = again.recover()
     assert recovered.batches[-1].last == 300
@@ -255,7 +256,7 @@ def test_the_next_segment_is_prepared_ahead(tmp_path: Path, monkeypatch: pytest.
     put(storage, appended(2, 2, 1, size=2000))
     storage.close()
     assert not prepared.is_set()
-    assert (storage.durable(), storage.segment_count) == (2, 2)
+    assert (storage.durable(), segment_count(storage)) == (2, 2)
 
 
 def test_the_idle_thread_marks_the_durable_position(files: GatedFiles, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.paxos.operations import INCREMENT, RegisterCall
 from coord._features.register import CACHE_SECONDS
 from coord.testing import Group
+from support.storage_state import segment_count
 
 
 @pytest.fixture
@@ -162,7 +163,7 @@ def test_the_log_stays_short_whichever_is_written(group, busy):
     for number in range(900):
         value = bytes(6000)
         group["a"].register("r").set(value) if busy == "register" else group["a"].config.put("k", value)
-        assert member(group["a"]).storage.segment_count < 10, number
+        assert segment_count(member(group["a"]).storage) < 10, number
     for name in "abc":
         group.kill(name)
     group.restart("a")

@@ -13,6 +13,7 @@ from coord.testing.disk import DATA, DurableState
 from coord.testing.process import Crash, SimProcess
 from simulation.scenarios import NAMES, batch, follower, leader_of, let_pass, persists, quiet, until
 from simulation.simulator import GroupSimulation
+from support.storage_state import segment_count
 
 
 def one_snapshot_rots(seed: int) -> None:
@@ -27,7 +28,7 @@ def one_snapshot_rots(seed: int) -> None:
         let_pass(sim, 0.5)
     core, name = process.replica.core, process.name
     newest = core.snapshot
-    assert newest is not None and core.older_snapshot is not None and process.storage.segment_count > 1
+    assert newest is not None and core.older_snapshot is not None and segment_count(process.storage) > 1
     sim.kill(name, power=False)
     sim.disks[name].flip(f"{DATA}/{snapshot_name(newest.index)}", 16 + seed * 7 % newest.size)
     sim.revive(name)

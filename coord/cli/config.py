@@ -223,6 +223,15 @@ def is_older_member(args: argparse.Namespace, client: ControlClient) -> bool:
     return not selected(args).endpoints and "read_settings" not in client.call("status").get("operations", ())
 
 
+def check_release(args: argparse.Namespace, client: ControlClient, action: str) -> None:
+    """Raise CommandError if an older member serves `client`, and so cannot perform `action`."""
+    if is_older_member(args, client):
+        raise CommandError(
+            f"The member cannot {action}, because it runs an older release. Nothing was changed. "
+            "Restart it with this release, or connect with --endpoints."
+        )
+
+
 def watch(args: argparse.Namespace) -> int:
     try:
         started_at = clock()

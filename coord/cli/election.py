@@ -16,7 +16,7 @@ from coord._features.transfers.listing import ElectionRow
 from coord._features.transfers.operation import NoAnswer, transfer
 from coord._features.transfers.record import WAIT_SECONDS_MAX
 from coord._platform.strings import printable
-from coord.cli.config import is_older_member
+from coord.cli.config import check_release
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ANSWER_SECONDS, ControlStore
 from coord.cli.output import report, table
@@ -53,7 +53,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def _ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
-        _check_release(args, client)
+        check_release(args, client, "list candidates")
         elections = [_as_json(election) for election in _list(client, None)]
     header = "ELECTION", "LEADER", "FOR", "TOKEN", "CANDIDATES"
     return report(args, elections, table(header, list(map(_cells, elections))) if elections else ["no elections"])
@@ -68,20 +68,12 @@ def _transfer(args: argparse.Namespace) -> int:
     group = selected(args)
     group.timeout = None  # --timeout is for the transfer, and must not change how long connecting may take
     with group.connect_existing() as client:
-        _check_release(args, client)
+        check_release(args, client, "list candidates")
         try:
             handover = transfer(ControlStore(client), partial(_list, client), args.name, args.to, args.timeout)
         except NoAnswer as error:
             raise CommandError(str(error), TIMEOUT) from None
     return report(args, handover._asdict(), [printable(handover.describe())])
-
-
-def _check_release(args: argparse.Namespace, client: ControlClient) -> None:
-    if is_older_member(args, client):
-        raise CommandError(
-            "The member cannot list candidates, because it runs an older release. Nothing was changed. "
-            "Restart it with this release, or connect with --endpoints."
-        )
 
 
 def _list(client: ControlClient, name: str | None) -> list[ElectionRow]:

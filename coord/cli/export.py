@@ -14,7 +14,7 @@ from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES
 from coord._consensus.machine.values import decode_value
 from coord._features.settings.json_values import to_json
 from coord._features.settings.store import Setting
-from coord.cli.config import is_older_member, warn_about_type
+from coord.cli.config import check_release, warn_about_type
 from coord.cli.export_file import FILE_BYTES_MAX, KEYS_MAX, format_file, parse_file
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, needs_ascii, printable, report
@@ -44,7 +44,7 @@ def add_parser(subparsers: Subparsers) -> None:
 
 def export(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
-        _check_release(args, client)
+        check_release(args, client, "export or import settings")
         stored = _read(client, args.prefix, args.timeout)
     values = {key: decode_value(value) for key, value, _ in stored.values() if value is not None}
     text = format_file(values, ascii_only=needs_ascii())
@@ -61,7 +61,7 @@ def import_(args: argparse.Namespace) -> int:
         raise _refusal(repr(args.file), "the prefix of --prune is empty", "Pass a prefix, such as flags/")
     wanted = _load(args.file)
     with selected(args).read() if args.dry_run else selected(args).connect() as client:
-        _check_release(args, client)
+        check_release(args, client, "export or import settings")
         stored = _read_keys(client, list(wanted), args.timeout)
         if args.prune is not None:
             stored |= _read(client, args.prune, args.timeout)
@@ -85,14 +85,6 @@ def import_(args: argparse.Namespace) -> int:
             _write(client, batches, args.timeout)
             rows = [{"kind": row["kind"], "key": row["key"]} for row in rows]  # keeps secrets out of deployment logs
     return report(args, {"atomic": len(batches) <= 1, "changes": rows}, map(_line, rows) if rows else ["no changes"])
-
-
-def _check_release(args: argparse.Namespace, client: ControlClient) -> None:
-    if is_older_member(args, client):
-        raise CommandError(
-            "The member cannot export or import settings, because it runs an older release. Nothing was changed. "
-            "Restart it with this release, or connect with --endpoints."
-        )
 
 
 def _load(path: str) -> dict[str, bytes]:

@@ -48,8 +48,8 @@ def add_parser(subparsers: Subparsers) -> None:
         description="Import an application, and run its background work until SIGTERM or Ctrl-C. The application's own "
         "settings select the group. Set COORD_SERVE=0 to keep the web server from running the work too. This command "
         "ignores that variable.",
-        epilog="Logs to stderr. Exit codes: 0 after SIGTERM or Ctrl-C, 1 the application or its coordinator failed, 2 "
-        "the name or a setting is invalid.",
+        epilog="Logs to stderr, unless the application configures logging. Exit codes: 0 after a signal, 1 the "
+        "application or its coordinator failed, 2 the name or a setting is invalid.",
     )
     parser.add_argument(
         "application",
@@ -180,15 +180,12 @@ def _force_exit(deadline: float) -> None:
 
 
 def _log_to_stderr() -> None:
-    """Make coord's messages appear on the console, and the application's unless it has configured logging."""
+    """Show coord's messages, and all warnings, unless the application has a handler for them."""
     console = logging.StreamHandler()
     console.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+    console.addFilter(lambda record: record.levelno >= logging.WARNING or record.name.startswith("coord."))
+    logging.lastResort = console  # unlike a logger's handler, it also yields to handlers that a job adds later
     logger = logging.getLogger("coord")
-    if not logger.hasHandlers():
-        logging.basicConfig(level=logging.INFO, handlers=[console])
-    handlers = logger.handlers + (logging.root.handlers if logger.propagate else [])
-    if not any(getattr(handler, "stream", None) in (sys.stdout, sys.stderr) for handler in handlers):
-        logger.addHandler(console)
-    if logger.level == logging.NOTSET and logger.getEffectiveLevel() > logging.INFO:
+    if not logger.hasHandlers() and logger.level == logging.NOTSET:
         logger.setLevel(logging.INFO)
     logs.enable_all()  # the application's `dictConfig` disables the loggers that this command has already created

@@ -12,7 +12,7 @@ from frameworks.server import Server
 from support.waiting import MAX_WAIT, until
 
 PRELUDE = """
-import asyncio, os, threading, time
+import asyncio, contextlib, logging, os, signal, threading, time
 import coord, coord.aio
 
 async_here = coord.aio.from_env(data_dir="data")
@@ -105,6 +105,32 @@ def lead(leadership):
     with worker(directory, source, "shop:here") as server:
         await_log(server, "<-15>")
         assert server.stop(signal.SIGINT) == 0
+
+
+@pytest.mark.parametrize("logger", ["", "shop"], ids=["root", "own"])
+def test_the_applications_log_handlers_and_levels_apply(directory, logger):
+    source = f"""
+class Forward(logging.Handler):
+    def emit(self, record):
+        say(record.getMessage())
+
+logging.getLogger({logger!r}).addHandler(Forward())
+
+@here.schedule("job", "@yearly", immediately=True)
+def job():
+    logging.getLogger("httpx").info("secret URL")
+    logging.getLogger("shop").warning("shop warns")
+    logging.getLogger("coord.jobs").info("coord informs")
+    logging.basicConfig()
+    logging.getLogger("coord.jobs").warning("coord warns")
+    say("done")
+"""
+    with worker(directory, source, "shop:here") as server:
+        await_log(server, "<done>")
+        assert "secret URL" not in server.log()
+        assert server.log().count("shop warns") == 1
+        assert server.log().count("coord warns") == 1
+        assert ("coord informs" in server.log()) == (logger == "shop")
 
 
 def test_under_gevent_work_does_not_count_as_async(directory):

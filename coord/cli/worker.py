@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import io
 import logging
 import os
 import signal
@@ -71,6 +72,8 @@ def worker(args: argparse.Namespace) -> int:
     if not (name := args.application or args.default_application):
         raise CommandError("No application is named. Pass MODULE:NAME, such as `coord worker shop.jobs:here`.", USAGE)
     frameworks.is_dedicated_worker = True
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
     _Worker(name, args.grace).run()
     return OK
 

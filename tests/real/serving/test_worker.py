@@ -133,6 +133,13 @@ def job():
         assert ("coord informs" in server.log()) == (logger == "shop")
 
 
+def test_a_printed_line_is_not_buffered(directory):
+    source = "here.on_leader(lambda leadership: (print('printed'), say('done')))"
+    with worker(directory, source, "shop:here", PYTHONUNBUFFERED="") as server:
+        await_log(server, "<done>")
+        assert "printed" in server.log()
+
+
 def test_under_gevent_work_does_not_count_as_async(directory):
     pytest.importorskip("gevent")
     (directory / "patched.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom shop import here")

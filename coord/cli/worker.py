@@ -23,7 +23,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
-from coord._platform.signals import TERMINATION, die_of
+from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks
 from coord._process.shutdown import FINISH_SECONDS
 from coord._process.who_serves import Evidence
@@ -40,15 +40,16 @@ _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 1.0
 #: Seconds that Python gets for its exit after the grace period.
 _EXIT_SECONDS = 3.0
+_HANGUP = available("SIGHUP")
 
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "worker",
         help="run an application's schedules, leader hooks and shard functions",
-        description="Import an application, and run its background work until SIGTERM or Ctrl-C. The application's own "
-        "settings select the group. Set COORD_SERVE=0 to keep the web server from running the work too. This command "
-        "ignores that variable.",
+        description="Import an application, and run its background work until SIGTERM, SIGHUP or Ctrl-C. The "
+        "application's own settings select the group. Set COORD_SERVE=0 to keep the web server from running the work "
+        "too. This command ignores that variable.",
         epilog="Logs to stderr, unless the application configures logging. Exit codes: 0 after a signal, 1 the "
         "application or its coordinator failed, 2 the name or a setting is invalid.",
     )
@@ -125,12 +126,15 @@ class _Worker:
     def _handle_signals(self) -> None:
         for number in (*TERMINATION, signal.SIGINT):
             signal.signal(number, self._on_signal)
+        for number in _HANGUP:
+            if signal.getsignal(number) == signal.SIG_DFL:  # nohup ignores it, and an application may reopen its logs
+                signal.signal(number, self._on_signal)
 
     def _restore_signals(self) -> None:
         """Let a job terminate the children that it forks."""
-        if signal.getsignal(signal.SIGTERM) == self._on_signal:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            signal.signal(signal.SIGINT, signal.default_int_handler)
+        for number in (*TERMINATION, *_HANGUP, signal.SIGINT):
+            if signal.getsignal(number) == self._on_signal:
+                signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
     def _on_signal(self, number: int, frame: object) -> None:
         # A second Ctrl-C kills the process. A supervisor may send SIGTERM both to the process and to its group.

@@ -140,6 +140,35 @@ def test_a_printed_line_is_not_buffered(directory):
         assert "printed" in server.log()
 
 
+def test_sighup_lets_the_work_finish_but_ends_a_forked_child(directory):
+    source = """
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+
+@here.on_leader
+def lead(leadership):
+    if not (child := os.fork()):
+        signal.raise_signal(signal.SIGHUP)
+        os._exit(0)
+    say(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    leadership.stopping.wait()
+    say("finished")
+"""
+    with worker(directory, source, "shop:here", "--grace", "1h") as server:
+        await_log(server, "<-1>")
+        assert server.stop(signal.SIGHUP) == 0
+        assert "<finished>" in server.log()
+
+
+@pytest.mark.parametrize("handler", ["signal.SIG_IGN", "print"])
+def test_sighup_stays_ignored_or_keeps_its_handler(directory, handler):
+    source = f"""
+signal.signal(signal.SIGHUP, {handler})
+here.on_leader(lambda leadership: say(signal.getsignal(signal.SIGHUP) == {handler}))
+"""
+    with worker(directory, source, "shop:here") as server:
+        await_log(server, "<True>")
+
+
 def test_under_gevent_work_does_not_count_as_async(directory):
     pytest.importorskip("gevent")
     (directory / "patched.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom shop import here")

@@ -9,8 +9,8 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any
 
 from coord._backends.control.errors import USAGE, CommandError
@@ -24,7 +24,7 @@ def load(name: str) -> object:
     """Return the object that "module:name" names, or its result if it is a factory. That result may be awaitable."""
     if (match := _NAME.fullmatch(name)) is None:
         raise CommandError(f"{name!r} is not an import path. Use MODULE:NAME, without arguments.", USAGE)
-    with loading(name):
+    with _reporting("load", name):
         found = _import(match[1])
         for attribute in match[2].split("."):
             if not hasattr(found, attribute):
@@ -32,7 +32,42 @@ def load(name: str) -> object:
             found = getattr(found, attribute)
         if inspect.isfunction(found) and hasattr(found, "trigger"):
             raise CommandError(f"{name} is a job. {_suggestion(match[1])}", USAGE)
-        return found() if _is_factory(found) else found
+        if _is_factory(found):
+            return found()
+        return found if inspect.isawaitable(found) else coordinator_in(name, found)
+
+
+@contextmanager
+def entered(name: str, found: object) -> Iterator[object]:
+    """Enter the result of `load` if it is a context manager. It never gets the worker's error, so it cannot hide it."""
+    if isinstance(found, Handle) or inspect.isawaitable(found) or not isinstance(found, AbstractContextManager):
+        yield found
+        return
+    with _reporting("load", name):
+        value = found.__enter__()
+    try:
+        yield value
+    finally:
+        with _reporting("tear down", name):
+            found.__exit__(None, None, None)
+
+
+@asynccontextmanager
+async def entered_async(name: str, found: object) -> AsyncIterator[object]:
+    """Await the result of `load` if it is awaitable, and enter an async context manager as `entered` does."""
+    if inspect.isawaitable(found):
+        with _reporting("load", name):
+            found = await found
+    if isinstance(found, Handle) or not isinstance(found, AbstractAsyncContextManager):
+        yield found
+        return
+    with _reporting("load", name):
+        value = await found.__aenter__()
+    try:
+        yield value
+    finally:
+        with _reporting("tear down", name):
+            await found.__aexit__(None, None, None)
 
 
 def coordinator_in(name: str, found: object) -> Handle:
@@ -50,7 +85,7 @@ def coordinator_in(name: str, found: object) -> Handle:
 
 
 @contextmanager
-def loading(name: str) -> Iterator[None]:
+def _reporting(action: str, name: str) -> Iterator[None]:
     """Report an exception of the application's code with its traceback, unlike the errors of a command."""
     try:
         yield
@@ -58,7 +93,7 @@ def loading(name: str) -> Iterator[None]:
         raise
     except Exception:
         traceback.print_exc()
-        raise CommandError(f"Cannot load {name}, because it raised the exception above.") from None
+        raise CommandError(f"Cannot {action} {name}, because it raised the exception above.") from None
 
 
 def _import(module: str) -> Any:

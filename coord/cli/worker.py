@@ -12,12 +12,10 @@ import logging
 import os
 import signal
 import sys
-import threading
 import time
 from contextlib import suppress
-from inspect import isawaitable
 
-from coord._backends.control.errors import OK, USAGE, CommandError
+from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
@@ -57,7 +55,7 @@ def add_parser(subparsers: Subparsers) -> None:
         "application",
         nargs="?",
         metavar="MODULE:NAME",
-        help="a coordinator, a Flask application, or a function that returns one. Optional with manage.py",
+        help="a coordinator, a Flask application, or a function or context manager for one. Optional with manage.py",
     )
     parser.add_argument(
         "--grace",
@@ -89,23 +87,22 @@ class _Worker:
     def run(self) -> None:
         self._handle_signals()
         forks.register_at_fork(after_in_child=self._restore_signals)
-        found = application.load(self._name)  # outside the event loop, where Django would refuse to use the database
-        if green_threads.is_gevent_patched():
-            # All greenlets would count as running in the event loop.
-            self._supervise(self._prepare(found))
-        else:
-            asyncio.run(self._run_on_event_loop(found))
+        # Outside the event loop, where Django would refuse to use the database.
+        with application.entered(self._name, application.load(self._name)) as found:
+            if green_threads.is_gevent_patched():
+                # All greenlets would count as running in the event loop.
+                self._supervise(self._prepare(found))
+            else:
+                asyncio.run(self._run_on_event_loop(found))
 
     async def _run_on_event_loop(self, found: object) -> None:
-        if isawaitable(found):
-            with application.loading(self._name):
-                found = await found
-        here = self._prepare(found)
-        # On a thread, so that the grace period holds even if a job blocks the event loop.
-        supervisor = spawn(lambda: self._supervise(here))
-        while not supervisor.done():
-            await asyncio.sleep(_POLL_SECONDS)
-        supervisor.result()
+        async with application.entered_async(self._name, found) as value:
+            here = self._prepare(value)
+            # On a thread, so that the grace period holds even if a job blocks the event loop.
+            supervisor = spawn(lambda: self._supervise(here))
+            while not supervisor.done():
+                await asyncio.sleep(_POLL_SECONDS)
+            supervisor.result()
 
     def _prepare(self, found: object) -> Coordinator:
         handle = application.coordinator_in(self._name, found)
@@ -149,12 +146,13 @@ class _Worker:
         serving = spawn(lambda: self._serve(here))
         while not self._has_signal and not serving.done():
             time.sleep(_POLL_SECONDS)
-        if not self._has_signal:
-            serving.result()
+        failure = None if self._has_signal else serving.exception()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
         deadline = clock() + self._grace
         here.stop(self._grace)
-        threading.Thread(target=_force_exit, args=(deadline,), name="coord-exit", daemon=True).start()
+        spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
+        if failure is not None:
+            raise failure
 
     def _serve(self, here: Coordinator) -> None:
         caller = caller_of(here)
@@ -176,14 +174,14 @@ class _Worker:
             here.wait()
 
 
-def _force_exit(deadline: float) -> None:
+def _exit_after_grace(deadline: float, code: int) -> None:
     """End the process after the grace period, even if the application blocks the event loop or keeps a thread."""
     time.sleep(max(0.0, deadline - clock()) + _EXIT_SECONDS)
     _log.warning("The application is still busy after the grace period. Exiting without waiting for it.")
     logs.flush(_EXIT_SECONDS)
     with suppress(OSError, ValueError):
         sys.stdout.flush()
-    os._exit(OK)
+    os._exit(code)
 
 
 def _log_to_stderr() -> None:

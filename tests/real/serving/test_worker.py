@@ -21,6 +21,7 @@ here = async_here.sync
 def say(text):
     os.write(1, f"<{text}>\\n".encode())
 """
+CONTEXT_MANAGERS = ["@contextlib.contextmanager\ndef create():", "@contextlib.asynccontextmanager\nasync def create():"]
 
 
 @contextmanager
@@ -169,6 +170,38 @@ here.on_leader(lambda leadership: say(signal.getsignal(signal.SIGHUP) == {handle
         await_log(server, "<True>")
 
 
+@pytest.mark.parametrize("factory", CONTEXT_MANAGERS, ids=["sync", "async"])
+def test_a_factory_tears_down_after_the_work_has_finished(directory, factory):
+    source = f"""
+@here.on_leader
+def lead(leadership):
+    say("running")
+    leadership.stopping.wait()
+    say("finished")
+
+{factory}
+    yield here
+    say("closed")
+"""
+    with worker(directory, source, "shop:create", "--grace", "1h") as server:
+        await_log(server, "<running>")
+        assert server.stop() == 0
+        assert server.log().index("<finished>") < server.log().index("<closed>")
+
+
+@pytest.mark.parametrize("factory", CONTEXT_MANAGERS, ids=["sync", "async"])
+def test_the_teardown_runs_after_a_failure_and_its_own_error_is_reported(directory, factory):
+    source = f"""
+{factory}
+    yield coord.from_env(data_dir="shop.py")
+    raise OSError("cannot close")
+"""
+    with worker(directory, source, "shop:create", "--grace", "1h") as server:
+        assert server.process.wait(MAX_WAIT) == 1
+        assert "OSError: cannot close" in server.log()
+        assert "Cannot tear down shop:create" in server.log()
+
+
 def test_under_gevent_work_does_not_count_as_async(directory):
     pytest.importorskip("gevent")
     (directory / "patched.py").write_text("from gevent import monkey\nmonkey.patch_all()\nfrom shop import here")
@@ -198,6 +231,7 @@ def test_the_worker_waits_for_its_group(directory, group_starts):
         (["shops:here"], "", 2, "There is no module 'shops'"),
         (["shop:creat"], "create = print", 2, "Did you mean shop:create?"),
         (["shop:job"], "job = here.schedule('job', 1)(lambda: None)", 2, "is a job. Did you mean shop:async_here?"),
+        (["shop:lock"], "lock = here.lock('a')", 2, "type Lock, not a coordinator"),
         (["shop:say"], "", 2, "requires arguments"),
         (["shop:create"], "create = lambda: None", 2, "type NoneType, not a coordinator"),
         (["shop:here"], "import missing", 1, "    import missing"),

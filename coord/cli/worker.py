@@ -12,6 +12,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 import time
 from contextlib import suppress
 
@@ -23,6 +24,7 @@ from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks
+from coord._process.exit_threads import application_threads
 from coord._process.shutdown import FINISH_SECONDS
 from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, spawn
@@ -36,7 +38,7 @@ _log = logs.Log("coord.host")
 #: Seconds between two checks for a signal.
 _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 1.0
-#: Seconds that Python gets for its exit after the grace period.
+#: Seconds that Python gets for its exit after the grace period, and that leftover threads get to end.
 _EXIT_SECONDS = 3.0
 _HANGUP = available("SIGHUP")
 
@@ -73,7 +75,15 @@ def worker(args: argparse.Namespace) -> int:
     frameworks.is_dedicated_worker = True
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
-    _Worker(name, args.grace).run()
+    code = FAILED
+    try:
+        _Worker(name, args.grace).run()
+        code = OK
+    except SystemExit as error:
+        code = FAILED if error.code else OK
+        raise
+    finally:
+        spawn(lambda: _exit_despite_threads(code))
     return OK
 
 
@@ -175,9 +185,23 @@ class _Worker:
 
 
 def _exit_after_grace(deadline: float, code: int) -> None:
-    """End the process after the grace period, even if the application blocks the event loop or keeps a thread."""
+    """End the process after the grace period, even if the application blocks the event loop or its exit hangs."""
     time.sleep(max(0.0, deadline - clock()) + _EXIT_SECONDS)
     _log.warning("The application is still busy after the grace period. Exiting without waiting for it.")
+    _force_exit(code)
+
+
+def _exit_despite_threads(code: int) -> None:
+    """End the process if Python's exit waits for threads that the application has left running."""
+    threading.main_thread().join()
+    threads = application_threads()
+    time.sleep(_EXIT_SECONDS)
+    if names := ", ".join(thread.name for thread in threads if thread.is_alive()):
+        _log.warning("Exiting without waiting for these threads: %s. Stop them in the factory's teardown.", names)
+        _force_exit(code)
+
+
+def _force_exit(code: int) -> None:
     logs.flush(_EXIT_SECONDS)
     with suppress(OSError, ValueError):
         sys.stdout.flush()

@@ -80,12 +80,28 @@ async def job():
         assert "may run again elsewhere: stuck" in server.log()
 
 
-def test_a_thread_cannot_keep_the_process_beyond_the_grace_period(directory):
-    source = "threading.Thread(target=time.sleep, args=[999]).start()"
-    with worker(directory, source, "shop:here", "--grace", "0") as server:
+@pytest.mark.parametrize(("name", "code"), [("shop:here", 0), ("shop:fail", 1)])
+def test_a_leftover_thread_does_not_keep_the_process(directory, name, code):
+    source = """
+coord.cli.worker._EXIT_SECONDS = 0.1
+threading.Thread(target=threading.Event().wait).start()
+here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+fail = lambda: 1 / 0
+"""
+    with worker(directory, source, name, "--grace", "1h") as server:
+        assert server.process.wait(MAX_WAIT) == code
+
+
+def test_a_slow_exit_handler_has_the_grace_period(directory):
+    source = """
+import atexit
+coord.cli.worker._EXIT_SECONDS = 0
+atexit.register(lambda: (time.sleep(0.2), say("flushed")))
+"""
+    with worker(directory, source, "shop:here", "--grace", "1h") as server:
         await_log(server, "this process is")
         assert server.stop() == 0
-        assert "still busy after the grace period" in server.log()
+        assert "<flushed>" in server.log()
 
 
 def test_a_job_can_terminate_its_forked_child(directory):

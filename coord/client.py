@@ -16,7 +16,7 @@ from coord._features.coordinator import Coordinator, backend_of
 from coord._features.unserved import ask_group
 from coord._platform.strings import plain
 from coord.metrics.default_registry import Registry
-from coord.options import Options
+from coord.options import Options, options_or_default
 
 
 def connect(
@@ -90,7 +90,7 @@ class Client(Coordinator):
         Raises ConfigurationError for an invalid argument.
         """
         name = plain(name)
-        super().__init__(Caller("", plain(group), options if options is not None else Options(), self.status))
+        super().__init__(Caller("", plain(group), options_or_default(options), self.status))
         new_client = partial(Client, addresses, group=group, options=options, keys=keys)
         self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)
         store, url = store_of(addresses) or (None, "")

@@ -31,7 +31,7 @@ from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.opening import Opened
-from coord.options import Options
+from coord.options import Options, options_or_default
 from coord.peer_list import DnsName
 
 _log = Log("coord.host")
@@ -100,8 +100,7 @@ def from_env(
     for a setting that seems to leave this machine alone by accident, and for a variable that is set after this call.
     """
     setting_warnings.log(setting_warnings.misspellings().values())
-    if options is not None and not isinstance(options, Options):
-        raise ConfigurationError(f"options must be a coord.Options object, got {type(options).__name__}.")
+    options = options_or_default(options)
     check_mode(mode)
     if healthcheck is not None:
         check_sync(healthcheck, "healthcheck")

@@ -17,7 +17,7 @@ from coord._platform.green_threads import is_gevent_patched
 from coord._platform.strings import plain
 from coord._process import shutdown
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
-from coord.options import Options
+from coord.options import Options, options_or_default
 from coord.peer_list import DnsName
 
 
@@ -107,7 +107,7 @@ class Node(Coordinator):
             peers=peers,
             data_dir=data_dir,
             group=group,
-            options=options or Options(),
+            options=options_or_default(options),
             keys=keys,
             registry=registry,
             metrics=metrics,

@@ -22,7 +22,7 @@ from coord._process import shutdown
 from coord.client import Client
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
-from coord.options import Options
+from coord.options import Options, options_or_default
 from coord.peer_list import DnsName
 
 
@@ -146,7 +146,7 @@ class Opened(Client):
         """Create the client. Takes the same arguments as `open`."""
         if healthcheck is not None:
             check_sync(healthcheck, "healthcheck")
-        config = MemberConfig(name=plain(name), group=plain(group), options=options or Options(), **member)
+        config = MemberConfig(name=plain(name), group=plain(group), options=options_or_default(options), **member)
         shutdown.exit_on_sigterm(stop_on_sigterm)
         if on_fork not in ("raise", "attach"):
             raise ConfigurationError(f'on_fork={on_fork!r}: expected "raise" or "attach"')

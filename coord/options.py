@@ -30,6 +30,7 @@ __all__ = [
     "Options",
     "check_member",
     "for_member",
+    "options_or_default",
 ]
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -375,6 +376,16 @@ def _check_times(options: Options) -> None:
             f"disk_stall_timeout={options.disk_stall_timeout} is less than heartbeat={options.heartbeat}: an ordinary "
             f"fsync would depose a leader; use disk_stall_timeout={shortest}"
         )
+
+
+def options_or_default(options: object) -> Options:
+    """Return an `options` argument, or the defaults if it is empty. Raises ConfigurationError for another type."""
+    options = options or Options()
+    if not isinstance(options, Options):
+        raise ConfigurationError(
+            f"options must be a coord.Options object, got {type(options).__name__}. Pass coord.Options(name=value)."
+        )
+    return options
 
 
 def check_member(options: Options) -> Options:

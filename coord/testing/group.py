@@ -23,7 +23,7 @@ from coord._member.replica import Replica, member_of
 from coord._platform.callbacks import check_ignored, check_result, check_sync
 from coord.errors import CoordError
 from coord.node import Node
-from coord.options import Options
+from coord.options import Options, options_or_default
 from coord.testing.realtime import QUICK, RealTimeRuntime
 from coord.testing.virtual import VirtualTimeRuntime
 
@@ -532,12 +532,14 @@ def _options(
     options: Options | Mapping[str, Options] | None, names: Sequence[str], virtual: bool
 ) -> dict[str, Options]:
     usual = Options() if virtual else QUICK
-    if options is None or isinstance(options, Options):
-        return dict.fromkeys(names, options or usual)
+    if not isinstance(options, Mapping):
+        return dict.fromkeys(names, options_or_default(options or usual))
     unknown = sorted(set(options) - set(names))
     if unknown:
+        if not isinstance(options[unknown[0]], Options):
+            options_or_default(options)  # rejects a dict of fields, as the other entry points do
         raise ValueError(f"options contains {unknown[0]!r}, which is not a member. The members are {', '.join(names)}.")
-    return {name: options.get(name, usual) for name in names}
+    return {name: options_or_default(options.get(name, usual)) for name in names}
 
 
 def _leads(replica: Replica) -> bool:

@@ -202,6 +202,7 @@ def _exit_despite_threads(code: int) -> None:
 
 
 def _force_exit(code: int) -> None:
+    time.sleep(_POLL_SECONDS)  # if gevent patched after coord's import, `flush` does not let the log writer run
     logs.flush(_EXIT_SECONDS)
     with suppress(OSError, ValueError):
         sys.stdout.flush()

@@ -185,11 +185,10 @@ class _Writer:
         deadline = time.monotonic() + timeout
         if self._pid != os.getpid() or self._ident == threading.get_ident():
             return
-        while (left := deadline - time.monotonic()) > 0 and self._writing.acquire(timeout=left):
-            self._writing.release()
-            if not (self._waiting or self._dropped):
-                return
+        while (self._waiting or self._dropped or self._writing.locked()) and time.monotonic() < deadline:
             self._begin()
+            # The lock may precede gevent's patches. Waiting for it would then block the writer's greenlet too.
+            time.sleep(0.001)
 
     def _begin(self) -> None:
         """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""

@@ -294,7 +294,7 @@ def test_only_commands_call_the_builtin_open() -> None:
     found = {
         name: {f"line {line}" for line, call in calls(path) if call in ("open", "builtins.open")}
         for name, path in SOURCES.items()
-        if not within(name, "coord.cli") and name != "coord.metrics.siblings"
+        if not within(name, "coord.cli")
     }
     assert not offenders(found)
 

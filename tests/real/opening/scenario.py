@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from coord._process.coordinators import lifecycle
+from coord._platform import forks
 from support.waiting import MAX_WAIT
 
 SCENARIOS: dict[str, Callable[[], None]] = {}
@@ -22,7 +22,7 @@ def scenario(function: Callable[[], None]) -> Callable[[], None]:
 
 def open_here(*, attach_after: float = 600.0, options: dict[str, Any] | None = None, **arguments: Any) -> coord.Client:
     """attach_after: seconds until a child attaches in the background."""
-    lifecycle._ATTACH_DELAY = attach_after
+    forks.SETTLE_SECONDS = attach_after
     small = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0, **(options or {}))
     return coord.open(data_dir="data", options=small, registry=None, **{"on_fork": "attach", **arguments})
 

@@ -153,7 +153,7 @@ def check_started(here, monkeypatch):
     logs.flush(MAX_WAIT)
 
 
-@pytest.mark.parametrize("keys", [None, coord.Keys.from_secret("0123456789abcdef" * 4)], ids=["plain", "keys"])
+@pytest.mark.parametrize("keys", [None, coord.Keys("5d" * 32)], ids=["plain", "keys"])
 def test_an_unused_handle_reports_only_the_work_that_no_process_serves(here, directory, monkeypatch, caplog, keys):
     """It may belong to a script that launches a server, or to a command that runs beside one."""
     declare(here)

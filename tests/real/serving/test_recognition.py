@@ -224,3 +224,19 @@ def test_gevent_may_patch_after_the_plugin(directory, first_line):
             until(lambda: "gevent was imported after coord's plugin" in server.log())
             server.get("/")
         until(lambda: "the job ran" in server.log())
+
+
+def test_the_log_is_flushed_if_gevent_patches_after_the_import(directory):
+    pytest.importorskip("gevent")
+    source = """
+import logging, os, sys
+from coord._platform import logs
+from gevent import monkey
+
+monkey.patch_all()
+logging.basicConfig(stream=sys.stdout)
+logs.Log("coord").warning("last words")
+logs.flush(30)
+os._exit(0)
+"""
+    assert "last words" in script(directory, source)

@@ -135,7 +135,8 @@ def _django_command() -> str:
     if not imported("django.core.management") or command not in _DJANGO_COMMANDS | {"runserver"}:
         return ""
     # Any program may have such an argument. Django first loads the apps, and then imports the command's module.
-    is_setting_up = sys.modules["django.conf"].settings.configured and not sys.modules["django.apps"].apps.ready
+    apps = sys.modules["django.apps"].apps
+    is_setting_up = getattr(apps, "loading", False) and not apps.ready
     has_module = any(name.endswith(f".management.commands.{command}") for name in sys.modules.copy())
     has_usual_name = os.path.basename(sys.argv[0]).startswith(("manage", "django-admin", "__main__"))
     return command if is_setting_up or has_module or has_usual_name else ""

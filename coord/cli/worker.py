@@ -75,15 +75,11 @@ def worker(args: argparse.Namespace) -> int:
     frameworks.is_dedicated_worker = True
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
-    code = FAILED
+    running = _Worker(name, args.grace)
     try:
-        _Worker(name, args.grace).run()
-        code = OK
-    except SystemExit as error:
-        code = FAILED if error.code else OK
-        raise
+        running.run()
     finally:
-        spawn(lambda: _exit_despite_threads(code))
+        spawn(running.exit_despite_threads)
     return OK
 
 
@@ -93,6 +89,7 @@ class _Worker:
         self._grace = grace
         self._is_loading = True
         self._has_signal = False
+        self._is_exit_blocked = False
 
     def run(self) -> None:
         self._handle_signals()
@@ -148,8 +145,24 @@ class _Worker:
         if self._has_signal and number == signal.SIGINT:
             die_of(number)
         self._has_signal = True
-        if self._is_loading:
+        if self._is_loading or self._is_exit_blocked:
+            self._is_exit_blocked = False
             sys.exit(OK)
+
+    def exit_despite_threads(self) -> None:
+        """Interrupt Python's wait for leftover threads, as Ctrl-C would. The exit handlers and the exit code remain."""
+        self._is_loading = False
+        threading.main_thread().join()
+        threads = application_threads()
+        time.sleep(_EXIT_SECONDS)
+        if names := ", ".join(thread.name for thread in threads if thread.is_alive()):
+            _log.warning("These threads delay the exit: %s. Stop them in the factory's teardown.", names)
+            logs.flush(_EXIT_SECONDS)
+            sys.unraisablehook = lambda interruption: None
+            self._is_exit_blocked = bool(_HANGUP)  # on Windows, `kill` runs no handler
+            while self._is_exit_blocked:  # the signal may reach another thread, which does not wake the main thread
+                os.kill(os.getpid(), signal.SIGTERM)
+                time.sleep(_POLL_SECONDS)
 
     def _supervise(self, here: Coordinator) -> None:
         """Serve until a signal arrives, and then stop. Raises the error with which the coordinator has failed."""
@@ -188,21 +201,6 @@ def _exit_after_grace(deadline: float, code: int) -> None:
     """End the process after the grace period, even if the application blocks the event loop or its exit hangs."""
     time.sleep(max(0.0, deadline - clock()) + _EXIT_SECONDS)
     _log.warning("The application is still busy after the grace period. Exiting without waiting for it.")
-    _force_exit(code)
-
-
-def _exit_despite_threads(code: int) -> None:
-    """End the process if Python's exit waits for threads that the application has left running."""
-    threading.main_thread().join()
-    threads = application_threads()
-    time.sleep(_EXIT_SECONDS)
-    if names := ", ".join(thread.name for thread in threads if thread.is_alive()):
-        _log.warning("Exiting without waiting for these threads: %s. Stop them in the factory's teardown.", names)
-        _force_exit(code)
-
-
-def _force_exit(code: int) -> None:
-    time.sleep(_POLL_SECONDS)  # if gevent patched after coord's import, `flush` does not let the log writer run
     logs.flush(_EXIT_SECONDS)
     with suppress(OSError, ValueError):
         sys.stdout.flush()

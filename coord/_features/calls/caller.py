@@ -236,7 +236,7 @@ class Caller:
         if not self.lifecycle.start_pending:
             return True, timeout
         seconds, started_at = math.inf if timeout == -1 else self._seconds(timeout), clock()
-        started = self.lifecycle.await_start(max(seconds, RESPONSE_SECONDS))
+        started = self.lifecycle.start_on_use(max(seconds, RESPONSE_SECONDS))
         left = max(0.01, round(seconds - (clock() - started_at), 2))  # rounded for error messages
         return started, timeout if seconds in (0, math.inf) else left
 
@@ -261,7 +261,7 @@ class Caller:
     def start_if_waiting(self) -> None:
         """Like `await_start` with the default timeout, but also raise ClosedError if the coordinator was stopped."""
         self.await_start(None)
-        self.lifecycle.await_start(0.0)
+        self.lifecycle.start_on_use(0.0)
 
     def keep_running(self) -> None:
         """Keep the coordinator running even if the application drops all references to it.

@@ -129,6 +129,7 @@ class Lifecycle:
         """Apply the transition for the current state, if there is one, and return the resulting state."""
         following = {state: transitions.get(state, state) for state in State}
         # This statement calls no function, so neither a thread nor a signal handler can run within it.
+        # That is why State is an IntEnum: a plain Enum computes its hash in Python.
         state = self.state = following[self.state]
         return state
 
@@ -173,7 +174,7 @@ class Lifecycle:
     def _start_or_restart(self, timeout: float) -> None:
         forks.run_missed_hooks()
         serving = self._caller.serving
-        serving.inherited = False
+        serving.has_only_inherited = False
         if uwsgi.defers_start() and not serving.explicit:
             self._leave_to_workers()
             return
@@ -185,12 +186,12 @@ class Lifecycle:
                 self._begin(state, seconds_left)
         self._caller.running_loop().check()
 
-    def start_if_waiting(self) -> None:
+    def attempt_start(self) -> None:
         """Make one attempt on this thread, for `StartThreads`."""
         with self._between_runs(self._timeout) as seconds_left:
             self._begin(State.WAITING, seconds_left)
 
-    def await_start(self, seconds: float) -> bool:
+    def start_on_use(self, seconds: float) -> bool:
         """Start a coordinator that is waiting for its first use. Return False if it is still starting after `seconds`.
 
         Raises ClosedError if a restartable coordinator was stopped, and any error of the start.
@@ -235,9 +236,8 @@ class Lifecycle:
 
     def _begin(self, origin: State, timeout: float) -> None:
         """Start a run, unless the coordinator has left the state `origin` meanwhile."""
-        pid = os.getpid()
-        self._startup = startups.Startup(self.name)
-        with self._startup.running():
+        startup = self._startup = startups.Startup(self.name)
+        with startup.running():
             try:
                 if self._move({origin: State.STARTING}) is not State.STARTING:
                     return
@@ -246,7 +246,8 @@ class Lifecycle:
                 startups.check()
                 self.runs.begin_run(timeout)
             except BaseException:
-                if os.getpid() == pid:  # a greenlet continues in a forked child, whose state belongs to another run
+                # The state may belong to a later start of a Node, or to a forked child in which a greenlet continues.
+                if self._startup is startup:
                     self._on_failure(origin)
                 raise
             self._threads.outage.end(self.name)
@@ -307,7 +308,7 @@ class Lifecycle:
         self._reset_run(forked=True)
         self._move(_ON_FORK)
         self._inherited = inherited
-        caller.serving.inherited = inherited
+        caller.serving.has_only_inherited = inherited
         forks.register(caller)
         if inherited and (caller.activities(served=True) or caller.activities(served=False)):
             delayed.call_later(forks.SETTLE_SECONDS, self._resume_activities)

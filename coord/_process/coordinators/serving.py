@@ -28,9 +28,9 @@ _CHILD_SECONDS = 3.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
 _UNSERVED = (
-    "%s serves %s. %s declares this work but does not run it, because %s. Start a worker that serves it, or check that "
-    "worker's log. If this process should serve it, call start(), or use a plugin from coord.contrib, which may wait "
-    "for the first request. COORD_SERVE=1 or 0 overrides the default."
+    "%s serves %s. %s declares this work but does not run it, because %s. If this process should run it, call start() "
+    "or wait(), or use a plugin from coord.contrib, which may wait for the first request. Otherwise, check that the "
+    "server or `coord worker` is running, and check its log."
 )
 
 
@@ -71,7 +71,7 @@ class Serving:
         #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
         self.ask_group: Callable[[], list[str]] | None = None
         #: The coordinator was running when this process was forked, and this process has not called `start`.
-        self.inherited = False
+        self.has_only_inherited = False
         frameworks.flask_command()  # other threads cannot find it
         self.reset()
 
@@ -156,7 +156,7 @@ class Serving:
         """Warn if no other process serves the `work` of a coordinator that has not started. Blocks."""
         if not decide(self._facts()._replace(evidence=Evidence.LOADED)).serves or frameworks.is_test_run():
             return  # it is not meant to serve, and a test run must not connect to the real group
-        subject = "No reachable process"
+        subject = "coord could not check whether any process"
         with suppress(CoordError):
             if self.ask_group is not None:
                 work = self.ask_group()
@@ -188,7 +188,7 @@ class Serving:
             is_explicit=self.explicit,
             role=frameworks.role(),
             is_other_program=self.explicit and frameworks.is_other_program(),
-            has_only_inherited=self.inherited and forks.is_multiprocessing_child(),
+            has_only_inherited=self.has_only_inherited and forks.is_multiprocessing_child(),
         )
 
     def add(self, work: ServedWork, loop: Loop) -> None:

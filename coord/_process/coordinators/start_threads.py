@@ -27,7 +27,7 @@ class _Lifecycle(Protocol):
     def start_pending(self) -> bool: ...
     @property
     def is_stopped(self) -> bool: ...
-    def start_if_waiting(self) -> None: ...
+    def attempt_start(self) -> None: ...
 
 
 class _Attempt:
@@ -78,7 +78,7 @@ class StartThreads:
 
     def _run(self, attempt: _Attempt) -> None:
         try:
-            self._lifecycle.start_if_waiting()
+            self._lifecycle.attempt_start()
         except Exception as error:
             attempt.error = error
             if clock() > attempt.awaited_until > 0 and os.getpid() == self._pid:
@@ -99,7 +99,7 @@ class StartThreads:
         pause = _RETRY_MIN
         while lifecycle.start_pending and not lifecycle.is_stopped:
             try:
-                lifecycle.start_if_waiting()
+                lifecycle.attempt_start()
             except Exception as error:
                 self._report(error, "and keeps retrying")
                 self._stop_ended.wait_for(lambda: lifecycle.is_stopped, pause)

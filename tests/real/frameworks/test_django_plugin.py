@@ -93,6 +93,7 @@ print("found", frameworks.is_test_run(), getattr(frameworks.role(), "kind", None
     [
         ("check", "management.execute_from_command_line()", "False command", "False command"),
         ("check", "django.setup()", "False command", "False None"),
+        ("check", "django.conf.settings.DEBUG; import shop.jobs", "False None", "False None"),
         ("test", "management.execute_from_command_line()", "True command", "True command"),
         ("ci", "django.setup(); runner.DiscoverRunner().setup_test_environment()", "False None", "True None"),
     ],

@@ -73,7 +73,8 @@ from coord._process.coordinators import serving
 
 serving.UNSERVED_SECONDS = 0.3
 here, reported = coord.from_env(data_dir="data"), threading.Event()
-logging.getLogger("coord.host").addFilter(lambda record: "No process serves" in record.msg and reported.set())
+logger = logging.getLogger("coord.host")
+logger.addFilter(lambda record: "No process serves" in record.getMessage() and reported.set())
 
 def child():
     here.on_leader(lambda leadership: (print("served", flush=True), reported.set()))
@@ -123,7 +124,7 @@ def test_a_coordinator_that_never_starts_logs_a_warning(directory, monkeypatch, 
     monkeypatch.setattr(unserved, "_TIMEOUT_SECONDS", 0.1)
     here = make(directory / "data")
     here.schedule("job", 1)(lambda: None)
-    until(lambda: "No reachable process serves schedules" in caplog.text)
+    until(lambda: "could not check whether any process serves schedules" in caplog.text)
     assert here._caller.loop is None
     assert not (directory / "data").exists()
 

@@ -80,16 +80,19 @@ async def job():
         assert "may run again elsewhere: stuck" in server.log()
 
 
-@pytest.mark.parametrize(("name", "code"), [("shop:here", 0), ("shop:fail", 1)])
+@pytest.mark.parametrize(("name", "code"), [("shop:here", 0), ("shop:fail", 1), ("shop:missing", 2)])
 def test_a_leftover_thread_does_not_keep_the_process(directory, name, code):
     source = """
 coord.cli.worker._EXIT_SECONDS = 0.1
 threading.Thread(target=threading.Event().wait).start()
 here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
 fail = lambda: 1 / 0
+import atexit
+atexit.register(say, "flushed")
 """
     with worker(directory, source, name, "--grace", "1h") as server:
         assert server.process.wait(MAX_WAIT) == code
+        assert "<flushed>" in server.log()
 
 
 def test_a_slow_exit_handler_has_the_grace_period(directory):

@@ -199,3 +199,28 @@ def test_a_fork_while_another_thread_is_starting(kind, is_aborted):
     until(lambda: errors)
     assert errors == ["Closed" if is_aborted else ""]
     handle.stop()
+
+
+def test_the_late_end_of_an_aborted_start_does_not_affect_the_next_start():
+    handle = Handle()
+    gates = []
+    errors = []
+
+    def pause():
+        gates.append(gate := threading.Event())
+        gate.wait(MAX_WAIT)
+
+    def start(number):
+        threading.Thread(target=lambda: errors.append(handle.error_of("start"))).start()
+        until(lambda: len(gates) == number)
+
+    handle.backend.during_start = pause
+    start(1)
+    handle.stop(0)
+    start(2)
+    gates[0].set()
+    until(lambda: errors)
+    handle.stop(0)
+    gates[1].set()
+    until(lambda: len(errors) == 2)
+    assert errors == ["Closed", "Closed"]

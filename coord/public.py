@@ -13,6 +13,7 @@ from coord._features.fencing.guard import FenceGuard
 from coord._features.hold import Hold
 from coord._features.jobs.once import Job
 from coord._features.jobs.records import JobRun
+from coord._features.jobs.sets.handle import ScheduleItem, ScheduleSet
 from coord._features.leadership import Leader, Leadership, Observation
 from coord._features.lock import Holder, Lock, LockInfo, WaiterInfo
 from coord._features.pickles import exported_by, publish
@@ -130,6 +131,8 @@ __all__ = [
     "RegisterEntry",
     "RegisterUnknown",
     "RetryableError",
+    "ScheduleItem",
+    "ScheduleSet",
     "Session",
     "SessionExpired",
     "Shard",

@@ -35,7 +35,7 @@ SECTIONS = [
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
         "[jobs](../guides/jobs.md) that have their own trigger. With both, the decorated function is a `Job`.",
-        "Job JobRun",
+        "Job JobRun ScheduleSet ScheduleItem",
     ),
     (
         "The config map",
@@ -80,7 +80,7 @@ AIO_SECTIONS = [
     ("Entry points", "", "from_env open connect Node Coordinator"),
     ("The config map", "", "ConfigMap Transaction Watch"),
     ("Locks and elections", "", "Lock Election Lead Observation Subscription Session"),
-    ("Jobs and shards", "", "AsyncJob Shards"),
+    ("Jobs and shards", "", "AsyncJob ScheduleSet Shards"),
     ("Recipes", "", "Party Barrier DoubleBarrier Counter"),
     ("Membership and health", "", "Cluster Health"),
     ("Transactions and registers", "", "DistributedTransaction Transactions Register ThreePhaseTransaction"),

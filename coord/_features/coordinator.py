@@ -25,6 +25,8 @@ from coord._features.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
+from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
+from coord._features.jobs.sets.handle import ScheduleSet
 from coord._features.lock import Lock
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
@@ -570,12 +572,59 @@ class Coordinator:
             replace=replace,
         )
 
+    @guesses.usage('@here.schedule_set("name")')
+    def schedule_set(
+        self,
+        name: str,
+        *,
+        max_running: int = 10,
+        tz: str | tzinfo = "UTC",
+        grace: float | timedelta | None = None,
+        attempts: int | None = None,
+        retry: float | timedelta | None = None,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        jitter: float | timedelta = 0,
+        immediately: bool = False,
+        replace: bool = False,
+    ) -> Callable[[Callable[..., object]], ScheduleSet]:
+        """Decorate a function to run for each item of a set. The items and their timetables are stored in the group.
+
+        Does not block. The function receives the item, and also `due` and `hold` if it has such parameters. Each item
+        is a job of its own, to which the options of `schedule` apply.
+
+        name: up to 64 bytes in UTF-8.
+        max_running: how many runs of the set may be in progress in the whole group, from 1 to 1000. The others wait.
+        tz: the default for `ScheduleSet.set`.
+        immediately: run a new recurring item now, for its latest due time. An edit never does that.
+
+        Raises the errors of `schedule`.
+        """
+        definition = SetDefinition(
+            self._caller,
+            name,
+            ItemSchedule,
+            max_running=max_running,
+            tz=tz,
+            grace=grace,
+            attempts=attempts,
+            retry=retry,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            jitter=jitter,
+            immediately=immediately,
+            replace=replace,
+        )
+        return partial(ScheduleSet, definition)
+
     def unschedule(self, name: str) -> bool:
         """Withdraw this process's schedule `name`, and return whether it existed. Does not block.
 
         A run in progress finishes, and other processes that declare the schedule continue to run it. When the last
         serving process withdraws it, the group deletes the timetable, so the job does not become overdue. The job's
-        records and its pause remain.
+        records and its pause remain. If `name` is a schedule set, its items remain too.
 
         Raises ConfigurationError if `name` is not a valid job name.
         """

@@ -65,6 +65,12 @@ class Followed:
         self._copy = None
         self._is_open = False
 
+    @property
+    def revision(self) -> int:
+        """A number that changes whenever the copy does."""
+        store = self._copy.store if self._is_open and self._copy is not None else None
+        return 0 if store is None else store.revision
+
     def get(self, key: str) -> KeyRecord | None:
         store = self._copy.store if self._is_open and self._copy is not None else None
         return None if store is None else store.get(key)

@@ -8,6 +8,7 @@ from coord._features.calls.caller import Caller, caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.listing import serving_workers
+from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.store import CoordinatorStore
 
 _TIMEOUT_SECONDS = 5.0
@@ -23,4 +24,5 @@ def ask_group(caller: Caller, new_client: Callable[[], Coordinator]) -> list[str
         client.stop()
     served = (work.partition(" ") for session in sessions for work in session.serves)
     unserved = set(caller.activities(served=True)) - {"schedules"} - {f"{kind} {name!r}" for kind, _, name in served}
-    return sorted(unserved | {f"schedule {name!r}" for name in DECLARED.get(caller).copy() if name not in schedules})
+    declared = [*DECLARED.get(caller), *SETS.get(caller)]
+    return sorted(unserved | {f"schedule {name!r}" for name in declared if name not in schedules})

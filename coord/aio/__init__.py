@@ -29,6 +29,7 @@ from coord.aio.jobs import AsyncJob
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
+from coord.aio.schedule_set import ScheduleSet
 from coord.aio.session import Session
 from coord.aio.shards import Shards
 from coord.aio.subscription import Subscription
@@ -60,6 +61,7 @@ __all__ = [
     "Party",
     "QueueFull",
     "Register",
+    "ScheduleSet",
     "Session",
     "Shards",
     "Subscription",

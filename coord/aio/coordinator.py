@@ -16,6 +16,7 @@ from coord._features import guesses
 from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
+from coord._features.jobs.sets.definition import SetDefinition
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
 from coord._features.work import Wrapper
@@ -33,6 +34,7 @@ from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
 from coord.aio.schedule import schedule
+from coord.aio.schedule_set import AsyncItem, ScheduleSet
 from coord.aio.session import Session
 from coord.aio.shards import Shards
 from coord.aio.transactions import (
@@ -431,6 +433,42 @@ class Coordinator:
             immediately=immediately,
             replace=replace,
         )
+
+    @guesses.usage('@here.schedule_set("name")')
+    def schedule_set(
+        self,
+        name: str,
+        *,
+        max_running: int = 10,
+        tz: str | tzinfo = "UTC",
+        grace: float | timedelta | None = None,
+        attempts: int | None = None,
+        retry: float | timedelta | None = None,
+        time_limit: float | timedelta | None = None,
+        lock_delay: float | timedelta | None = None,
+        fenced: bool = False,
+        jitter: float | timedelta = 0,
+        immediately: bool = False,
+        replace: bool = False,
+    ) -> Callable[[Callable[..., object]], ScheduleSet]:
+        """Decorate a coroutine function to run for each item of a set. The runs work like those of `schedule`."""
+        definition = SetDefinition(
+            self._caller,
+            name,
+            partial(AsyncItem, self._bridge),
+            max_running=max_running,
+            tz=tz,
+            grace=grace,
+            attempts=attempts,
+            retry=retry,
+            time_limit=time_limit,
+            lock_delay=lock_delay,
+            fenced=fenced,
+            jitter=jitter,
+            immediately=immediately,
+            replace=replace,
+        )
+        return partial(ScheduleSet, self._bridge, definition)
 
     def unschedule(self, name: str) -> bool:
         """Withdraw this process's schedule `name`, and return whether it existed. Does not block.

@@ -84,7 +84,7 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
 
     @property
     def sync(self) -> JobControls:
-        """The blocking `pause`, `resume`, `trigger` and `last_success`, for regular functions."""
+        """The blocking `pause`, `resume`, `trigger`, `last_success` and `next_due`, for regular functions."""
 
     async def pause(
         self, duration: float | timedelta | None = None, *, reason: str = "", name: str | None = None
@@ -101,6 +101,9 @@ class AsyncJob(Protocol[JobResult, JobParameters]):
 
     async def last_success(self) -> datetime | None:
         """Return the latest due time whose run succeeded in any worker, in the schedule's time zone, or None."""
+
+    async def next_due(self) -> datetime:
+        """Return the first due time after now, in the schedule's time zone, regardless of pauses and jitter."""
 
 
 class _MethodJob(AsyncJob[JobResult, ...], Protocol[JobResult, JobParameters]):

@@ -62,9 +62,9 @@ class _Ping:
 _pings: weakref.WeakKeyDictionary[Loop, _Ping] = weakref.WeakKeyDictionary()
 
 
-class _AsyncSchedule(Schedule):
-    def __init__(self, bridge: Bridge, name: str, when: str | float | timedelta, **options: Any) -> None:
-        super().__init__(bridge.caller, name, when, **options)
+class AsyncSchedule(Schedule):
+    def __init__(self, bridge: Bridge, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         self._callbacks = bridge.callbacks
 
     def can_run(self) -> bool:
@@ -119,7 +119,7 @@ def schedule(
 ) -> AsyncJobDecorator:
     """Implement `coord.aio.Coordinator.schedule`."""
     check_flag("replace", replace)
-    declared = _AsyncSchedule(bridge, name, when, **options)
+    declared = AsyncSchedule(bridge, bridge.caller, name, when, **options)
 
     def decorate(fn: Any) -> Any:
         function = Decorated(fn, "schedule", INJECTED, declared.name, asynchronous=True)

@@ -8,15 +8,18 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
+from coord._consensus.wire.job_items import item_of, set_of
 from coord._consensus.wire.job_pause import read_pause
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
 from coord._features.jobs.controls import RUN_TRIGGERED
-from coord._features.jobs.definition import DECLARED
+from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.once import execute
 from coord._features.jobs.records import BUSY, RAN, RETRY_DELAYS, JobRun
 from coord._features.jobs.rules import Trigger
+from coord._features.jobs.sets.definition import SETS
+from coord._features.jobs.sets.store import find_item
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS
 from coord._features.work import Work, WorkCall
@@ -52,8 +55,8 @@ def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:
 
 def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, seconds: float) -> JobRun:
     """Implement `Job.trigger`. As in a serving worker, the run has its own thread, and `wrap_work` applies."""
-    schedule = DECLARED.get(caller)[name]
-    store = CoordinatorStore(caller)
+    schedule = _schedule_of(caller, name)
+    store = schedule.new_store()
     # No request is stored, so its revision is 0.
     trigger = Trigger(f"{TRIGGERS}{name}/{os.urandom(8).hex()}", 0, store.name, due.isoformat() if due else "", again)
     try:
@@ -62,7 +65,7 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
         raise ConfigurationError(str(error)) from None
 
     def call(hold: Hold) -> None:
-        schedule.call(at, hold, run, WorkCall(caller, Work("schedule", name), hold.check, run.log_failure))
+        schedule.call(at, hold, run, WorkCall(caller, Work("schedule", set_of(name)), hold.check, run.log_failure))
 
     ended = ReentrantEvent()
     run.on_cancel = ended.set  # a cancelled run has ended, even if its function never returns
@@ -77,3 +80,11 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
     if result.result().outcome == BUSY:
         raise CoordError(f"Job {name!r} was not run, because it is already running. Wait for that run.")
     return schedule.report_manual_run(at, JobRun(run.outcome, run.key))
+
+
+def _schedule_of(caller: Caller, name: str) -> Schedule:
+    if not item_of(name):
+        return DECLARED.get(caller)[name]
+    if (definition := SETS.get(caller).get(set_of(name))) is None:
+        raise CoordError(f"Job {name!r} was not run, because this process has withdrawn its set.")
+    return definition.item(name, find_item(CoordinatorStore(caller), name)[0])

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.job_usage import RETRY_DELAYS
+from coord._consensus.wire.job_items import set_of
 from coord._consensus.wire.job_summary import number_in, text_in
 
 #: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.
@@ -45,6 +46,11 @@ class Pause(NamedTuple):
     def as_expiring(self, host: str | None) -> dict[str, Any]:
         """Return the value of a key whose TTL ends the pause. The machine `host` may also use its clock."""
         return self.as_json() | {"until": None, "ends": self.ends, "host": host}
+
+
+def pause_scopes(name: str) -> list[str]:
+    """Return the names whose pauses apply to the job `name`: its own, and that of its set if it is an item."""
+    return sorted({set_of(name), name})
 
 
 def pause_path(name: str) -> str:

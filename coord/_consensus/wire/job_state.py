@@ -11,6 +11,7 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from coord._consensus.wire.job_items import SLOTS
 from coord._consensus.wire.job_summary import (
     DONE,
     INTERRUPTED,
@@ -42,6 +43,8 @@ def holders_by_job(holders: Iterable[tuple[str, JobHolder]]) -> dict[str, JobHol
     jobs: dict[str, JobHolder] = {}
     keys: dict[str, dict[str, JobHolder]] = {}
     for lock, holder in holders:
+        if lock.endswith(SLOTS):
+            continue
         name, is_key, _ = lock.partition(KEY_LOCK)
         jobs.setdefault(name, holder)
         if is_key:

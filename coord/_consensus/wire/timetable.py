@@ -9,6 +9,7 @@ import hashlib
 import math
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from itertools import islice, pairwise
@@ -29,6 +30,7 @@ SERVING = "coord/serving/"
 _PAGE_MARK = "~+"
 
 _YEAR = 366 * 86_400
+_YEAR_5000 = 95_617_584_000
 _INTERVAL_MIN, _INTERVAL_MAX = 1, 10 * _YEAR
 _EXPRESSION_LENGTH_MAX = 256
 #: The rarest dates, such as a Monday that is 29 February, are at most 40 years apart.
@@ -97,6 +99,12 @@ class Timetable:
         """Return `due` as an aware datetime in the timetable's zone."""
         return datetime.fromtimestamp(due, self.zone)
 
+    def next_moment(self, t: float) -> datetime:
+        """Return the first due time later than `t`. The timetable must be a recurring one."""
+        due = self.after(t)
+        assert due is not None, "the constructor rejects an expression that is never due"
+        return self.moment(due)
+
     def period(self, t: float) -> float:
         """Return the number of seconds between the next two due times after `t`, or infinity if fewer than two
         remain."""
@@ -127,6 +135,41 @@ class Timetable:
         """Return the config key that stores this schedule for the job `name`."""
         digest = hashlib.sha256(f"{self.when} {self.tz}".encode()).hexdigest()
         return f"{SCHEDULES}{name}/{digest[:12]}"
+
+
+class SingleTime(Timetable):
+    """A timetable with only the due time `due`. Its `when` is the period key of that time."""
+
+    def __init__(self, due: float, tz: str) -> None:
+        if not 0 <= due < _YEAR_5000:
+            raise ConfigurationError("The time of a single run is out of range. Pass a time from 1970 to 4999.")
+        self.due = round(due, 3)
+        self.when = period_key(due)
+        self.tz = plain(tz)
+        self.zone = _load_zone(self.tz)
+
+    def after(self, t: float) -> float | None:
+        return self.due if t < self.due else None
+
+    def latest(self, t: float) -> float | None:
+        return None if t < self.due else self.due
+
+    @property
+    def period_floor(self) -> float:
+        return math.inf
+
+
+def stored_timetable(when: object, tz: object) -> Timetable:
+    """Return the timetable for the fields of a config key. Raises ConfigurationError if they are invalid."""
+    return _shared_timetable(when if isinstance(when, int | float) else str(when), str(tz))
+
+
+@lru_cache(maxsize=256)
+def _shared_timetable(when: str | float, tz: str) -> Timetable:
+    with suppress(ValueError):
+        if isinstance(when, str) and when.endswith("+00:00"):
+            return SingleTime(datetime.fromisoformat(when).timestamp(), tz)
+    return Timetable(when, tz)
 
 
 def serving_key(owner: str, page: int) -> str:

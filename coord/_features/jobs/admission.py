@@ -58,6 +58,8 @@ class Admission:
         self._new_locks = new_locks
         self._locks: list[Lock] = []
         self._deadline = FOREVER
+        #: For an item of a set: the hold of its first lock, if the timer has already acquired that.
+        self.slot: Hold | None = None
         #: After the last step: all holds of the run, or none if the job is busy.
         self.holds: list[Hold] = []
 
@@ -104,8 +106,8 @@ class Admission:
     def _acquire_all(self, waits: bool) -> Generator[Step, Any, list[Hold]]:
         # A run that calls its job for another key must not queue behind an exclusive request, which waits for that run.
         self._locks = self._new_locks(int(self._period.has_own_lock and is_inside_work()))
-        holds: list[Hold] = []
-        for lock in self._locks:
+        holds = [] if self.slot is None or end_of(self.slot) else [self.slot]
+        for lock in self._locks[len(holds) :]:
             hold = (yield self._wait_for(lock)) if waits else (yield from self._try(lock))
             if hold is None:
                 if notice := gate_notice(self._caller):

@@ -11,11 +11,12 @@ from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from coord._features.hold import Hold
-from coord._features.jobs.definition import DECLARED, Schedule
+from coord._consensus.wire.job_items import set_of
+from coord._features.hold import Hold, give_up
+from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
-from coord._features.jobs.plan import SchedulePlan, StoredTimetable
+from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
 from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
@@ -100,7 +101,9 @@ class ScheduleCheck:
         past: PastRuns,
         step: Step,
         trigger: Trigger | None,
+        slot: Hold | None = None,
     ) -> None:
+        self.slot = slot
         self._timer = timer
         self._schedule = schedule
         self._store = store
@@ -121,13 +124,15 @@ class ScheduleCheck:
             self.plan.start(self._store.now())
             if timer.may_run:
                 finding = self._check()
+        except Superseded:
+            pass  # the timer is about to replace this schedule
         except (Unavailable, OutcomeUnknown, QueueFull) as error:
             is_logged = gate_notice(self._schedule.caller) or has_outage(self._schedule.caller)
             if not is_logged and timer.is_unreported(type(error)):
                 _log.warning("Schedules cannot run now, and will be retried: %s", error)
         except Exception as error:
             finding = Finding(_REFUSED_SECONDS)
-            if timer.is_unreported((name, type(error))):
+            if timer.is_unreported((set_of(name), type(error))):
                 report = _log.error if isinstance(error, CoordError) else _log.exception
                 report("Schedule %r cannot run, and will be retried every %g s: %s", name, _REFUSED_SECONDS, error)
         finally:
@@ -138,6 +143,8 @@ class ScheduleCheck:
         """Return the schedule to the timer. Return False if that has already happened."""
         if not self._ended.acquire(blocking=False):
             return False
+        if self.slot is not None:
+            give_up(self.slot)
         self._cleanup.close()
         self._timer.on_end(self._schedule.name, finding)
         return True
@@ -216,7 +223,10 @@ class ScheduleCheck:
 
     def _run(self, due: float, run: JobInvocation, may_start: Callable[[float], bool]) -> Finding | None:
         """Take the job's lock and run the job. Return None if the run neither started nor was already done."""
-        schedule, store, ending = self._schedule, self._store, "failed"
+        schedule = self._schedule
+        store = self._store
+        ending = "failed"
+        has_missed = self.trigger is None and schedule.has_missed_run(store, self._key[0], due)
 
         def report(error: BaseException) -> None:
             if not run.is_cancelled:
@@ -225,10 +235,17 @@ class ScheduleCheck:
         def call(hold: Hold) -> None:
             nonlocal ending
             self.has_run = True
+            if has_missed and self._timer.is_unreported((set_of(schedule.name), "missed")):
+                _log.warning(
+                    "Schedule %r missed its run before %s, and other items of its set may have missed theirs. Unless "
+                    "the workers were down, raise max_running or shorten the runs.",
+                    schedule.name,
+                    run.key,
+                )
             self._timer.on_call(schedule.name, schedule.timetable.after(store.now()) or math.inf)
             ending = ""  # the call reports its own failure
             schedule.call(
-                due, hold, run, WorkCall(schedule.caller, Work("schedule", schedule.name), hold.check, report)
+                due, hold, run, WorkCall(schedule.caller, Work("schedule", set_of(schedule.name)), hold.check, report)
             )
             ending = "finished, but could not be recorded"
 
@@ -239,6 +256,7 @@ class ScheduleCheck:
             return schedule.completion(store, *self._key, due, ran=is_pending())
 
         run.on_cancel, run.with_success, run.is_in_background = self._on_cancel, completion, True
+        run.admission.slot = self.slot
         try:
             execute(schedule.job, run, call, partial(self._is_allowed, may_start))
         except BaseException as error:
@@ -255,8 +273,7 @@ class ScheduleCheck:
             run.with_success = None  # it refers to `run`
         if run.outcome not in (RAN, DONE):
             return None
-        if not run.is_success_extended:
-            schedule.complete(store, due, ran=is_pending() and run.outcome == RAN)
+        schedule.complete(store, due, ran=is_pending() and run.outcome == RAN, is_recorded=run.is_success_extended)
         if is_pending():
             self.plan.finish()
         return Finding()
@@ -265,5 +282,4 @@ class ScheduleCheck:
         # Without this, the last worker could stop before it has updated the timetable's key.
         self._cleanup.enter_context(self._jobs.awaited())
         is_admitted = self._cleanup.enter_context(recycling_postponed(self._past.seconds))
-        is_declared = DECLARED.get(self._schedule.caller).get(self._schedule.name) is self._schedule
-        return is_declared and is_admitted and self._timer.may_run and may_start(self._store.now())
+        return self._schedule.is_declared() and is_admitted and self._timer.may_run and may_start(self._store.now())

@@ -49,6 +49,8 @@ class Schedule:
 
     #: Set by `coord._features.jobs.schedule.declare`.
     function: Decorated
+    #: Whether this is an item of a set. See `coord._features.jobs.sets`.
+    is_item = False
 
     def __init__(
         self,
@@ -65,22 +67,34 @@ class Schedule:
     ) -> None:
         """Validate the arguments. See `JobSettings` for the `options`."""
         self.name = check_name(name, "job", NAME_BYTES_MAX)
-        self.timetable = Timetable(in_seconds(when, "when"), _zone_name(tz))
+        self.timetable = Timetable(in_seconds(when, "when"), zone_name(tz))
         grace, jitter = in_seconds(grace, "grace"), in_seconds(jitter, "jitter")
         check_duration("grace", grace)
         options["zone"] = self.timetable.zone
         self.caller, self.grace, self.path = caller, grace, self.timetable.path(self.name)
         #: The config key of the timetable, as the SERVING keys list it.
         self.definition = self.path.removeprefix(SCHEDULES)
-        self._jitter = rules.Jitter(self.name, _check_jitter(jitter, self.timetable))
+        self._jitter = rules.Jitter(self.name, check_jitter(jitter, self.timetable))
         self._immediately = check_flag("immediately", immediately)
         options |= {"backoff": True} if retry is None else {"retry": retry}
         self.job = JobSettings(caller, self.name, key="unused", keep=rules.keep_seconds(self.timetable), **options)
+        self.job.controls.timetable = self.timetable
         if problem := self.timetable.oversized_step():
             _log.warning("Schedule %r may run more often than intended. %s", self.name, problem)
 
     def new_plan(self) -> rules.SchedulePlan:
         return rules.SchedulePlan(self.timetable, self.grace, self._jitter, immediately=self._immediately)
+
+    def new_store(self, *arguments: Any, **keywords: Any) -> CoordinatorStore:
+        """Return the store for one run. The arguments are those of `CoordinatorStore`, after the caller."""
+        return CoordinatorStore(self.caller, *arguments, **keywords)
+
+    def is_declared(self) -> bool:
+        return DECLARED.get(self.caller).get(self.name) is self
+
+    def has_missed_run(self, store: CoordinatorStore, stored: rules.StoredTimetable, due: float) -> bool:
+        """Return whether to report that the run before `due` never started. Only an item can wait that long."""
+        return False
 
     def has_same_times(self, other: Schedule) -> bool:
         """Return whether the plan of this schedule is valid for `other` too."""
@@ -160,12 +174,13 @@ class Schedule:
                 _log.warning("Schedule %r may be reported as overdue although it has run: %s", self.name, error)
         return report
 
-    def complete(self, store: CoordinatorStore, due: float, *, ran: bool) -> None:
+    def complete(self, store: CoordinatorStore, due: float, *, ran: bool, is_recorded: bool = False) -> None:
         """Record in the timetable's config key that the run at `due` has completed.
 
-        `ran` is true if this process's timer performed the run.
+        `ran` is true if this process's timer performed the run, and `is_recorded` if its `completion` was committed.
         """
-        self.update_key(store, lambda stored: self._completed(stored, due, store.now(), ran))
+        if not is_recorded:
+            self.update_key(store, lambda stored: self._completed(stored, due, store.now(), ran))
 
     def completion(
         self, store: CoordinatorStore, stored: rules.StoredTimetable, revision: int, due: float, *, ran: bool
@@ -242,7 +257,7 @@ def _renewed(value: object) -> object:
     return (rules.parse(value) or {}).get("renewed")
 
 
-def _zone_name(tz: str | tzinfo) -> str:
+def zone_name(tz: str | tzinfo) -> str:
     """Return the name under which the group stores a time zone. `Timetable` validates it."""
     if not isinstance(tz, tzinfo):
         return tz
@@ -258,7 +273,7 @@ def _zone_name(tz: str | tzinfo) -> str:
     )
 
 
-def _check_jitter(jitter: object, timetable: Timetable) -> float:
+def check_jitter(jitter: object, timetable: Timetable) -> float:
     if not isinstance(jitter, int | float) or isinstance(jitter, bool) or not 0 <= jitter < 1e9:
         raise ConfigurationError(f"jitter={jitter!r:.100} is invalid. Pass a non-negative number of seconds.")
     if jitter >= timetable.period_floor and jitter >= (period := timetable.shortest_period()):

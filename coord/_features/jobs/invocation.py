@@ -15,6 +15,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 
+from coord._consensus.wire.job_items import set_of
 from coord._consensus.wire.job_summary import key_lock
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.hold import LOSS_OBSERVERS, report_loss
@@ -374,7 +375,7 @@ class JobInvocation:
         if (loop := self._caller.loop) is not None:
             # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
             seconds, urgent = loop.clock() - self._started_at, not self.is_in_background
-            loop.engine.counters.job_ran(LOCK + self._period.name, seconds, failed=failed, urgent=urgent)
+            loop.engine.counters.job_ran(LOCK + set_of(self._period.name), seconds, failed=failed, urgent=urgent)
 
     def _keep_recording(self, failure: rules.Failure | None, transient: tuple[type[CoordError], ...]) -> None:
         """Record the result, and retry after `transient` errors. Raises LockLost if the attempt does not count."""

@@ -22,6 +22,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.machine.values import encode_value
+from coord._consensus.wire.job_items import SLOTS
 from coord._consensus.wire.job_summary import key_lock, summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
@@ -51,7 +52,7 @@ from coord._features.jobs.records import (
 )
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, check_delay, publishing
+from coord._features.lock import Lock, check_delay, labelled, publishing
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -158,6 +159,13 @@ class Job(Protocol[JobResult, JobParameters]):
         """
         ...
 
+    def next_due(self) -> datetime:
+        """Return the first due time after now, in the schedule's time zone, regardless of pauses and jitter.
+
+        Does not block or start the coordinator. Raises TypeError for a `once` job.
+        """
+        ...
+
 
 class _MethodJob(Job[JobResult, ...], Protocol[JobResult, JobParameters]):
     """A job that is a method. `JobParameters` lacks `self`."""
@@ -219,7 +227,10 @@ class JobSettings:
         lock_delay: float | timedelta | None = None,
         fenced: bool = False,
         zone: tzinfo | None = None,
+        slots: int = 0,
     ) -> None:
+        #: The `max_running` of a set, whose items share these settings.
+        self._slots = slots
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
@@ -280,8 +291,15 @@ class JobSettings:
         store = store or CoordinatorStore(self.caller)
         return JobInvocation(self.caller, store, period, history, self._time_limit, partial(self._new_locks, period))
 
+    def new_slot(self, priority: int) -> Lock:
+        name = f"{LOCK}{self.name}{SLOTS}"
+        new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
+        return new(name, permits=self._slots, metric_label=f"once-slot:{self.name}")
+
     def _new_locks(self, period: Period, priority: int) -> list[Lock]:
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
+        if self._slots:
+            return [self.new_slot(priority), labelled(new(LOCK + period.name), f"{LOCK}{self.name}")]
         if not period.has_own_lock:
             return [publishing(new(LOCK + period.name), encode_value(period.key) if period.explicit else b"")]
         own = new(LOCK + key_lock(period.name, period.key), metric_label=_KEY_LOCKS_LABEL)

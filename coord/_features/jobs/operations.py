@@ -17,7 +17,8 @@ from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.listing import Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
-from coord._features.jobs.rules import Failure, Put, Update
+from coord._features.jobs.rules import Failure, Put
+from coord._features.jobs.sets.store import commit_for
 from coord._features.jobs.store import JobStore
 from coord.errors import ConfigurationError, CoordError
 
@@ -50,7 +51,7 @@ def pause(store: JobStore, name: str, by: str, duration: float | None, reason: s
             Put(pause_path(name), paused.as_expiring(store.only_host), duration),
             Put(expired_pause_path(name), paused.as_json(), min(duration + _KEEP_SECONDS, _TTL_MAX)),
         ]
-    store.commit(Update({}, puts))
+    commit_for(store, name, puts)
     with suppress(*store.errors):  # the pause has taken effect, so the call must not fail
         if evidence := _older_workers(store, name):
             store.warn(
@@ -82,7 +83,7 @@ def resume(store: JobStore, name: str, by: str) -> bool:
         return False
     # A deadline that has passed by this machine's clock may still be ahead on another machine.
     resumed = paused._replace(ends=min(now, paused.until or now), resumed_by=by)
-    store.commit(Update({}, [Put(path, resumed.as_json(), _KEEP_SECONDS)]))
+    commit_for(store, name, [Put(path, resumed.as_json(), _KEEP_SECONDS)])
     with suppress(*store.errors):  # the resume has taken effect, and the key expires anyway
         store.delete(expired_pause_path(name))
     return paused.is_active(now)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.records import KEEP_SECONDS
+from coord.errors import CoordError
 
 #: Seconds between two renewals of the timetable's key by one process.
 RENEW_SECONDS = 21_600.0
@@ -25,6 +26,10 @@ _KEEP_PERIODS, _KEEP_SECONDS_MIN = 100, 600.0
 #: The value of the timetable's key: `when`, `tz`, `since`, `next`, `following` and `renewed`. If the run for
 #: `next` is meant to start later, `start` has that time. `first` is the due time that ran because of `immediately`.
 StoredTimetable = dict[str, Any]
+
+
+class Superseded(CoordError):
+    """The timetable of a set's item has been changed or removed, and this process's copy is outdated."""
 
 
 class Jitter(NamedTuple):

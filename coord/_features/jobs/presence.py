@@ -233,12 +233,15 @@ class Roster:
         This is rendezvous hashing: a worker that joins or leaves does not change the order of the others.
         """
         if (found := self._ranks.get(definition)) is None or found[0] != penalty:
-            key = _hash(definition)
-            penalties = self._penalties(definition) | {self._seed: penalty}
-            order = sorted(penalties, key=lambda seed: (penalties[seed], -_score(key, seed)))
-            place = Place(order.index(self._seed), len(order), list(penalties.values()).count(NO_PENALTY))
-            found = self._ranks[definition] = penalty, place
+            found = self._ranks[definition] = penalty, self.rank_item(definition, penalty, definition)
         return found[1]
+
+    def rank_item(self, definition: str, penalty: int, name: str) -> Place:
+        """Like `rank`, for the job `name` in a set. Each item has its own order, which is not cached."""
+        key = _hash(name)
+        penalties = self._penalties(definition) | {self._seed: penalty}
+        order = sorted(penalties, key=lambda seed: (penalties[seed], -_score(key, seed)))
+        return Place(order.index(self._seed), len(order), list(penalties.values()).count(NO_PENALTY))
 
     def failure_penalty(self, definition: str) -> int:
         """Return a penalty that puts this worker after all others."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from coord._consensus.wire.job_items import ITEM
 from coord._consensus.wire.job_summary import job_of, number_in
 from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
@@ -102,7 +103,7 @@ def record_cancellation(store: JobStore, path: str, started: dict[str, Any], fai
     conflicted = None
     while True:
         record, revision = store.read(path, True)
-        if not revision:
+        if not revision and ITEM not in path:  # an item's record is deleted with the item
             record = started  # the run has outlived its record's TTL
         if not isinstance(record, dict) or any(record.get(field) != started.get(field) for field in _IDENTITY):
             return

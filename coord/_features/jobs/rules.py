@@ -7,11 +7,11 @@ its own and reads no clock.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coord._consensus.wire.job_pause import pause_path, read_pause
+from coord._consensus.wire.job_pause import pause_path, pause_scopes, read_pause
 from coord._consensus.wire.job_state import position_of, read_run
 from coord._consensus.wire.job_summary import number_in, summarize
 from coord._features.jobs import successes
@@ -65,6 +65,7 @@ class Update(NamedTuple):
     #: The revisions that config keys must have; 0 means absent.
     revisions: dict[str, int]
     puts: list[Put]
+    deletes: Sequence[str] = ()
 
     def without_details(self) -> Update:
         """Return the update without tracebacks, earlier attempts and the key of the latest backfill."""
@@ -215,8 +216,9 @@ def obstacle(period: Period, read: Read, record: dict[str, Any], host: str | Non
         return DONE
     if period.trigger is not None:
         return None
-    if (pause := read_pause(path := pause_path(period.name), read(path, False)[0], host)) and pause.is_active(now):
-        return PAUSED
+    for path in map(pause_path, pause_scopes(period.name)):
+        if (pause := read_pause(path, read(path, False)[0], host)) and pause.is_active(now):
+            return PAUSED
     if record.get("state") == FAILED and _is_in_retry_delay(period, read, record, host, now):
         return RESTING
     return GIVEN_UP if period.attempts is not None and _tries(record) >= period.attempts else None
@@ -262,7 +264,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         record |= {"crashes": crashes, "earlier": history_after(previous, position_of(previous, revision))}
     ttl = period.ttl if period.explicit and newest != period.key else None
     if period.trigger is None:
-        update = Update({pause_path(period.name): read(pause_path(period.name), False)[1]}, [])
+        update = Update({path: read(path, False)[1] for path in map(pause_path, pause_scopes(period.name))}, [])
     else:
         record["triggered_by"] = period.trigger.by
         update = period.trigger.answer(key=period.key, tries=record["tries"])

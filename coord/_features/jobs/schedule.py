@@ -17,6 +17,7 @@ from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.once import JobDecorator, execute
 from coord._features.jobs.records import JobRun, check_flag
+from coord._features.jobs.sets.definition import SETS, SetDefinition
 from coord._features.jobs.timer import TIMER, refresh
 from coord._platform.logs import Log
 from coord.errors import ConfigurationError
@@ -73,6 +74,8 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
             f"{function.label} cannot be scheduled, because the timer passes only `due` and `hold`. Add default values "
             "for its other parameters, or pass a functools.partial or a bound method."
         ) from error
+    if declared.name in SETS.get(declared.caller):
+        raise ConfigurationError(f"{declared.name!r} is already the name of a schedule set. Choose another name.")
     schedules = DECLARED.get(declared.caller)
     SCHEDULE_NAMES.set(declared.caller, schedules.keys())
     other = None if replace else schedules.get(declared.name)
@@ -98,15 +101,36 @@ def declare(declared: Schedule, function: Decorated, job: object, replace: bool)
     _notify_timer(declared.caller, declared.name)
 
 
+def declare_set(declared: SetDefinition, function: Decorated) -> None:
+    """Like `declare`, for a set."""
+    try:
+        function.prepare(("item",), {})
+    except TypeError as error:
+        raise TypeError(
+            f"{function.label} cannot be the function of a schedule set. It must take the item as its first parameter. "
+            "Apart from `due` and `hold`, its other parameters need default values."
+        ) from error
+    sets = SETS.get(declared.caller)
+    other = None if declared.replace else sets.get(declared.name)
+    if declared.name in DECLARED.get(declared.caller) or (other is not None and other.function.label != function.label):
+        raise ConfigurationError(
+            f"{declared.name!r} is declared twice. Give each schedule and set its own name. To replace the function "
+            "of a set, pass replace=True."
+        )
+    declared.function = function
+    sets[declared.name] = declared
+    _notify_timer(declared.caller, declared.name)
+
+
 def unschedule(caller: Caller, name: str) -> bool:
     """Implement `Coordinator.unschedule`."""
     name = check_name(name, "job", NAME_BYTES_MAX)
-    if DECLARED.get(caller).pop(name, None) is None:
+    if DECLARED.get(caller).pop(name, None) is None and SETS.get(caller).pop(name, None) is None:
         return False
     JOB_NAMES.get(caller).pop(name, None)
     if caller.loop is not None:
         _notify_timer(caller, name)
-    elif not DECLARED.get(caller):
+    elif not DECLARED.get(caller) and not SETS.get(caller):
         caller.cancel_at_start(_TimerStart(caller))
     return True
 
@@ -132,5 +156,5 @@ class _TimerStart:
         refresh(self.caller, None, loop)
 
     def _carry_over(self, forked: bool) -> None:
-        if DECLARED.get(self.caller):
+        if DECLARED.get(self.caller) or SETS.get(self.caller):
             self.caller.when_started(self, _ACTIVITY, served=True)

@@ -25,7 +25,7 @@ class StartupLog:
 
     def update(self, entries: Mapping[str, Turn], clock: float, now: float) -> None:
         """Log the new `entries` in one line. Call this regularly, with the loop's clock and the wall clock."""
-        unseen = (entry for name, entry in entries.items() if name not in self._seen)
+        unseen = (entry for name, entry in entries.items() if name not in self._seen and not entry.schedule.is_item)
         if not (new := list(islice(unseen, _LISTED_MAX + 1 - len(self._seen)))):
             return
         if self._log_at is None:

@@ -151,6 +151,9 @@ class CoordinatorStore:
         self._report(path, *(entry.value, entry.revision, entry.created, entry.version) if entry else (None, 0))
         return (None, 0) if entry is None else (entry.value, entry.revision)
 
+    def keys(self, prefix: str) -> list[str]:
+        return self._config.keys(prefix, timeout=self._time_left())
+
     def items(self, prefix: str) -> Iterable[tuple[str, Any]]:
         return self._config.items(prefix, timeout=self._time_left())
 
@@ -172,14 +175,19 @@ class CoordinatorStore:
                 raise
             self._commit(smaller, fenced)
 
+    def _new_transaction(self) -> Transaction:
+        return self._config.transaction(timeout=self._time_left())
+
     def _commit(self, update: Update, fenced: bool) -> None:
-        transaction = self._config.transaction(timeout=self._time_left())
+        transaction = self._new_transaction()
         for hold in self.holds if fenced else ():
             transaction.require(hold)
         for path, revision in update.revisions.items():
             transaction.require_revision(path, revision)
         for put in update.puts:
             transaction.put(put.key, put.value, ttl=put.ttl)
+        for path in update.deletes:
+            transaction.delete(path)
         revision = (self._send or Transaction.commit)(transaction)
         for put in update.puts:
             self._report(put.key, put.value, revision)

@@ -1,6 +1,7 @@
 """Decides when this process checks each of its schedules, and starts a thread for each check.
 
 A run passes through `_tick`, `_plan`, `_start_check` and `_on_end`. Its `Turn` decides when it starts.
+The run of a set's item also waits in the set's `Feed`, until `_start_items` has a slot for it.
 
 A schedule that cannot run waits for an event or a deadline, and sends no request meanwhile: pauses and retry delays are
 read from a followed copy of their keys, and a held lock is observed. If a subscription is not available, the check is
@@ -19,18 +20,23 @@ from functools import partial
 
 from coord._client.loop import Loop
 from coord._consensus.machine.records import KeyRecord
+from coord._consensus.wire.job_items import ANNOUNCED, set_of
 from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.followed import Followed, value_of
+from coord._features.hold import Hold
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import Finding, ScheduleCheck, Step
 from coord._features.jobs.crowding import has_room, longest_wait
 from coord._features.jobs.definition import DECLARED, Schedule
 from coord._features.jobs.listing import serving_workers
+from coord._features.jobs.order import NO_PENALTY
 from coord._features.jobs.plan import parse
 from coord._features.jobs.presence import Announcer, Differences, HeldLocks, Roster
 from coord._features.jobs.records import RETRY_DELAYS
 from coord._features.jobs.rules import Trigger
+from coord._features.jobs.sets.definition import SETS
+from coord._features.jobs.sets.feed import Feed
 from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
@@ -65,7 +71,7 @@ TIMER: CallerVar[Timer | None] = CallerVar(lambda: None, per_run=True)
 
 
 def refresh(caller: Caller, name: str | None, loop: Loop) -> None:
-    """Apply a change of `DECLARED` to the coordinator's timer, or create the timer. Never blocks."""
+    """Apply a change of `DECLARED` or `SETS` to the coordinator's timer, or create the timer. Never blocks."""
 
     def apply() -> None:
         if not loop.running or caller.serving.is_in_memory:
@@ -74,6 +80,7 @@ def refresh(caller: Caller, name: str | None, loop: Loop) -> None:
             TIMER.set(caller, timer := Timer(caller, loop))
         for each in list(DECLARED.get(caller)) if name is None else [name]:
             timer.declare(each, DECLARED.get(caller).get(each))
+        timer.update_feeds()
 
     loop.post(apply)
 
@@ -85,6 +92,7 @@ class Timer:
         # A restart replaces the caller's `Jobs`, while a run of this timer may still be in progress.
         self._caller, self._loop, self._jobs, self._serving = caller, loop, caller.jobs, caller.serving
         self._entries: dict[str, Turn] = {}
+        self._feeds: dict[str, Feed] = {}
         self._is_closed = False
         #: By name, when each idle schedule must be planned again; and the earliest of those times, or less.
         self._wake: dict[str, float] = {}
@@ -146,7 +154,10 @@ class Timer:
 
     def unserved(self) -> list[str]:
         served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)
-        return [f"schedule {name!r}" for name in self._entries.copy() if name not in served]
+        return [f"schedule {name!r}" for name in [*self._ordinary(), *self._feeds] if name not in served]
+
+    def _ordinary(self) -> dict[str, Schedule]:
+        return {name: entry.schedule for name, entry in self._entries.copy().items() if not entry.schedule.is_item}
 
     def begin_close(self) -> None:
         """Start no more runs, and withdraw this process from the roster, so that no run waits for it. Never blocks."""
@@ -161,7 +172,7 @@ class Timer:
         def is_done() -> bool:
             # A withdrawal that has only been posted so far shows as a difference from the caller's schedules.
             paths = {schedule.path for schedule in schedules.copy().values()}
-            is_applied = all(entry.schedule.path in paths for entry in self._entries.copy().values())
+            is_applied = all(schedule.path in paths for schedule in self._ordinary().values())
             return is_applied and not self._withdrawals.pending
 
         if not is_done():
@@ -171,13 +182,14 @@ class Timer:
     def on_call(self, name: str, following: float) -> None:
         """Record that a schedule's function is being called. `following` is its next due time."""
         self._loop.defer(partial(self._on_call, name, following))
-        if self._queued:
+        if self._queued or self._feeds:
             self._loop.post(self._start_checks)
 
     def on_end(self, name: str, finding: Finding) -> None:
         """Return a schedule to the timer. The loop is not woken if its next regular iteration is early enough."""
         has_time = self._checks[name].plan.next_start - self._loop.wall_clock() > 2 * _CLOCK_SECONDS
         is_idle = has_time and finding == Finding() and self._checks[name].plan.pending() is None
+        is_idle = is_idle and self._checks[name].slot is None  # an item may have a new timetable that is due
         if is_idle and not (self._queued or self._postponed or self._withdrawals.pending or name in self._triggers):
             self._loop.defer(partial(self._on_end, name, finding))
         else:
@@ -211,7 +223,7 @@ class Timer:
             self._declined.discard(name)
             self._postponed.pop(name, None)
             self._wake.pop(name, None)
-            if self._serving.active:
+            if self._serving.active and not entry.schedule.is_item:
                 self._withdrawals.pending[entry.schedule.path] = entry.schedule
             del self._entries[name]
         if schedule is not None:
@@ -220,13 +232,29 @@ class Timer:
             entry.past.stuck = self._stuck.pop(name, entry.past.stuck)
             if name not in self._checks:
                 self._set_wake(name, -math.inf)
+        if entry is not None and entry.schedule.is_item:
+            entry.on_lock_free(self._loop.wall_clock(), 0.0)  # the order of the workers also applies to a late run
+        else:
+            self._announcer.invalidate()
+            self._on_change("")
+
+    def update_feeds(self) -> None:
+        """Apply a change of `SETS`."""
+        wanted = SETS.get(self._caller).copy()
+        for name in self._feeds | wanted:
+            if name in self._feeds and self._feeds[name].definition is not wanted.get(name):
+                self._feeds.pop(name).close()
+            if name in wanted and name not in self._feeds:
+                self._feeds[name] = Feed(self, self._loop, wanted[name])
         self._announcer.invalidate()
         self._on_change("")
 
     def serving_changed(self) -> None:
+        for feed in self._feeds.values():
+            feed.release_slot()
         self._announce()
         self._on_change("")
-        self._tick_in(0.0)
+        self.tick_in(0.0)
 
     def _on_change(self, what: str) -> None:
         if not self._changes and self._loop.running:
@@ -264,15 +292,16 @@ class Timer:
 
     def _keep_subscribed(self) -> None:
         self._announcer.update()
-        if self.may_run and self._entries:
-            for followed in self._followed.values():
+        if self.may_run and (self._entries or self._feeds):
+            for followed in [*self._followed.values(), *(feed.keys for feed in self._feeds.values())]:
                 followed.subscribe()
 
     def _served(self) -> dict[str, Schedule]:
-        return {name: entry.schedule for name, entry in self._entries.items()} if self.may_run else {}
+        return self._ordinary() if self.may_run else {}
 
     def _announcement(self) -> dict[str, int | None]:
-        return {
+        sets = {name + ANNOUNCED: NO_PENALTY for name in self._feeds if self.may_run}
+        return sets | {
             schedule.definition: None if name in self._declined else self._entries[name].penalty
             for name, schedule in self._served().items()
         }
@@ -320,9 +349,9 @@ class Timer:
     def _plan_soon(self, name: str) -> None:
         if name in self._wake:  # otherwise it is planned when its check ends
             self._set_wake(name, -math.inf)
-            self._tick_in(0.0)
+            self.tick_in(0.0)
 
-    def _tick_in(self, seconds: float) -> None:
+    def tick_in(self, seconds: float) -> None:
         if seconds <= _HORIZON_SECONDS and (at := self._loop.clock() + max(seconds, 0.0)) < self._tick_at - 0.001:
             self._tick_at = at
             self._loop.later(max(seconds, 0.0), partial(self._on_timer, at))
@@ -342,6 +371,8 @@ class Timer:
             self._postponed.clear()
             for entry in self._entries.values():
                 entry.on_clock_set_back(now)
+        for feed in self._feeds.values():
+            feed.update(now, self._triggers)
         if now >= self._wake_min:
             for name in [name for name, at in self._wake.items() if at <= now]:
                 self._plan(self._entries[name], now)
@@ -363,26 +394,48 @@ class Timer:
 
     def _start_checks(self) -> None:
         started, now = 0, self._loop.wall_clock()
-        while len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run:
+        while self._may_start_check():
             self._resume_postponed(now)
             if not self._queued:
                 break
             if started == _STARTS_MAX:
-                self._tick_in(0.0)
+                self.tick_in(0.0)
                 break
             name = self._queued.popleft()
             # The schedule may have been withdrawn or replaced while it was queued.
             if name in self._entries and name not in self._wake and name not in self._checks:
                 started += self._start_check(self._entries[name], now)
+        for feed in self._feeds.values():
+            self._start_items(feed, now)
         if entries := self._unsent_peeks:
             self._unsent_peeks = {}
             self._caller.view.peek(list(entries), partial(self._on_peek, entries))
         if self.may_run:
-            self._tick_in(self._wake_min - now)
+            self.tick_in(self._wake_min - now)
+
+    def _may_start_check(self) -> bool:
+        return len(self._checks) - len(self._running) + self._peeks < _CHECKS_MAX and self.may_run
+
+    def _start_items(self, feed: Feed, now: float) -> None:
+        """Start the runs that have waited longest, while the set has slots for them."""
+        while feed.waiting and self._may_start_check():
+            entry = self._entries[next(iter(feed.waiting))]
+            trigger = self._open_trigger(entry)
+            entry.time(now)  # a pause or a retry delay may have started during the wait
+            if trigger is None and entry.state in (State.IDLE, State.BLOCKED):
+                self._plan(entry, now)
+            elif (slot := feed.take_slot(partial(entry.is_ready, self._loop, self._recheck_unready))) is not None:
+                step = Step.START if entry.state is State.DUE and not entry.place().rank else Step.CHECK
+                self._start_thread(entry, step, trigger, slot)
+            else:
+                return
+            del feed.waiting[entry.name]
+        feed.release_slot()
 
     def _has_room(self, entry: Turn) -> bool:
         clock = self._loop.clock()
-        ages = (clock - check.started_at for check in self._checks.values() if check.step is not Step.UPKEEP)
+        checks = (check for check in self._checks.values() if check.step is not Step.UPKEEP and check.slot is None)
+        ages = (clock - check.started_at for check in checks)
         return has_room(ages, entry.place().workers)
 
     def _postpone(self, entry: Turn, now: float) -> bool:
@@ -407,7 +460,7 @@ class Timer:
         name, plan, trigger = entry.name, entry.plan, self._open_trigger(entry)
         if plan.upkeep_at(now) <= now:
             step, trigger = Step.UPKEEP, None
-        elif trigger is None and entry.state is State.DUE and entry.place().rank:
+        elif trigger is None and entry.state is State.DUE and not entry.schedule.is_item and entry.place().rank:
             # The preferred worker has most likely completed the run, and confirming that needs no thread.
             entry.on_peek()
             self._peeks += 1
@@ -421,16 +474,25 @@ class Timer:
             self._unready.setdefault(name, self._loop.clock())
             self._plan(entry, now)
             return False
+        elif entry.schedule.is_item:
+            waiting = self._feeds[set_of(name)].waiting
+            waiting[name] = None
+            waiting.move_to_end(name, last=trigger is None)
+            return False
         elif trigger is None and not self._has_room(entry) and self._postpone(entry, now):
             return False
         else:
             step = Step.START if entry.state is State.DUE else Step.CHECK
         self._postponed.pop(name, None)
-        is_alone = len(self._checks) == len(self._running) and not self._queued
-        store = CoordinatorStore(self._caller, None if is_alone else self._batcher.commit, loop=self._loop)
-        check = self._checks[name] = ScheduleCheck(self, entry.schedule, plan, store, entry.past, step, trigger)
-        start_thread(self._loop, f"schedule {name}", check.work)
+        self._start_thread(entry, step, trigger)
         return True
+
+    def _start_thread(self, entry: Turn, step: Step, trigger: Trigger | None, slot: Hold | None = None) -> None:
+        is_alone = len(self._checks) == len(self._running) and not self._queued
+        store = entry.schedule.new_store(None if is_alone else self._batcher.commit, loop=self._loop)
+        check = ScheduleCheck(self, entry.schedule, entry.plan, store, entry.past, step, trigger, slot)
+        self._checks[entry.name] = check
+        start_thread(self._loop, f"schedule {entry.name}", check.work)
 
     def _on_peek(self, entries: dict[str, Turn], records: dict[str, KeyRecord | None]) -> None:
         now = self._loop.wall_clock()
@@ -470,6 +532,8 @@ class Timer:
     # -- problems
 
     def _recheck_unready(self) -> None:
+        if any(feed.waiting for feed in self._feeds.values()):
+            self.tick_in(0.0)
         for name, since in list(self._unready.items()):
             if is_ready := self._entries[name].is_ready(self._loop, self._recheck_unready):
                 del self._unready[name]

@@ -12,13 +12,16 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from coord._consensus.wire.job_items import item_of, set_of
 from coord._consensus.wire.job_state import read_run
 from coord._consensus.wire.job_summary import INTERRUPTED, text_in
 from coord._features.jobs.attempts import Attempt, attempts_in
 from coord._features.jobs.listing import serving_workers
-from coord._features.jobs.records import RUNNING, record_path
+from coord._features.jobs.records import DONE, RUNNING, record_path
 from coord._features.jobs.rules import Put, Trigger, Update, is_resumable
+from coord._features.jobs.sets.store import completed_dues, find_item
 from coord._features.jobs.store import JobStore
+from coord._features.jobs.successes import due_of
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
@@ -48,7 +51,9 @@ def trigger(
     ConfigurationError for an invalid `due`, CoordError if no worker starts the run, and OutcomeUnknown on timeout.
     """
     started_at = store.clock()
-    while name not in serving_workers(store):
+    if item_of(name):
+        find_item(store, name)
+    while set_of(name) not in serving_workers(store):
         if store.clock() >= started_at + min(seconds, _ANNOUNCE_SECONDS):
             raise CoordError(
                 f"Job {name!r} was not run, because no live worker declares it as a schedule. Start a worker that "
@@ -95,12 +100,14 @@ def _request(store: JobStore, name: str, request: dict[str, Any], deadline: floa
         raise CoordError(
             f"Job {name!r} was not run, because it is running in {holder.owner}. Wait, or cancel that run."
         )
-    raise CoordError(f"Job {name!r} was not run, because no worker started it in time. Check the workers' logs.")
+    slots = " Its set may have max_running runs already." if item_of(name) else ""
+    raise CoordError(f"Job {name!r} was not run, because no worker started it in time.{slots} Check the workers' logs.")
 
 
 def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: float) -> Attempt:
     path, failing_since, problem = record_path(name, key), math.inf, "it is still running"
     resumes_by = -math.inf
+    began = store.now()
     while True:
         try:
             # The run has started, so the holder can be read first. The record is then final if the run lost the lock.
@@ -108,6 +115,9 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
             attempt = next((one for one in attempts_in(path, record) if one.number == number), None)
             if attempt is not None and attempt.state != RUNNING:
                 return attempt
+            if attempt is None and item_of(name) and due_of(key) in completed_dues(store, name)[0]:
+                # The success of a single run has deleted its record.
+                return Attempt(key, number, DONE, "a worker", began, store.now(), "", "", "")
             is_interrupted = (run := read_run(path, record, revision)) and not run.belongs_to(holder)
             if attempt is not None and is_interrupted and not (is_resumable(record) and store.clock() < resumes_by):
                 return attempt._replace(state=INTERRUPTED)

@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from coord._client.loop import Loop
-from coord._consensus.wire.job_pause import pause_path, read_pause
+from coord._consensus.wire.job_pause import pause_path, pause_scopes, read_pause
 from coord._consensus.wire.timetable import period_key
 from coord._features.followed import Followed, value_of
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
@@ -107,6 +107,8 @@ class Turn:
         self._wait.due = self.plan.pending()
 
     def place(self) -> Place:
+        if self.schedule.is_item:
+            return self._roster.rank_item(self.schedule.definition, self.penalty, self.name)
         return self._roster.rank(self.schedule.definition, self.penalty)
 
     def is_waiting(self, now: float) -> bool:
@@ -138,12 +140,14 @@ class Turn:
 
     def _blocked_until(self, due: float, now: float) -> float | None:
         """Return when the job's pause or retry delay ends without an event, or None if it has neither."""
-        name, delays, host = self.name, self._delays, self.schedule.caller.view.local_member()
-        pause = read_pause(path := pause_path(name), value_of(delays.get(path)), host)
-        if pause is not None and pause.is_active(now):
-            if self._is_unreported((name, "paused")):
-                _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", name)
-            return pause.until or math.inf
+        name = self.name
+        delays = self._delays
+        host = self.schedule.caller.view.local_member()
+        for path in map(pause_path, pause_scopes(name)):
+            if (pause := read_pause(path, value_of(delays.get(path)), host)) is not None and pause.is_active(now):
+                if self._is_unreported((pause.name, "paused")):
+                    _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", pause.name)
+                return pause.until or math.inf
         if (record := delays.get(retry_path(name, period_key(due)))) is None:
             return None
         known = self._wait.retry

@@ -62,7 +62,7 @@ def after(monkeypatch, owner, name, action):
 @pytest.mark.parametrize("kind", ["schedule", "on_elected", "on_leader", "shards"])
 def test_a_function_that_waits_for_a_blocked_event_loop_does_not_start(kind, granted, monkeypatch):
     # The event loop blocks just after it has answered the scheduler's ping.
-    monkeypatch.setattr(schedule._AsyncSchedule, "is_responsive", lambda *arguments: True)
+    monkeypatch.setattr(schedule.AsyncSchedule, "is_responsive", lambda *arguments: True)
 
     async def main():
         async def work(hold, reason=None):

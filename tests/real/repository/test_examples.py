@@ -16,7 +16,7 @@ EXAMPLES = ROOT / "examples"
 #: Text that each example must print, in this order.
 EXPECTED = {
     "test_with_coord": ["4 passed"],
-    "tenant_schedules": ["report for acme", "report for globex"],
+    "tenant_schedules": ["the next report for acme is due", "report for globex"],
     "rate_limit": ["12 calls stayed within the limit: True"],
     "traced_job": ["span reports/yearly with work.kind, work.worker, job.due"],
     "config_map": ["db/url is postgres://10.0.0.5/orders", "'max': 10}", "jobs/done is 3", "refused:", "new-checkout"],

@@ -65,7 +65,7 @@ ELSEWHERE = {
     "tutorial": "repository/test_tutorial.py",
 }
 #: Pages whose code needs extra setup, and that have their own tests in this module.
-HERE = {"asyncio", "integrations", "processes", "security", "shards"}
+HERE = {"asyncio", "integrations", "processes", "schedule-sets", "security", "shards"}
 #: These pages contain signatures and fragments from docstrings. tests/pure/repository/test_manual.py checks them.
 GENERATED = {"api", "api-asyncio"}
 
@@ -109,7 +109,7 @@ here.stop()
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# shards.md
+# schedule-sets.md and shards.md
 
 #: Lets the first block poll once.
 POLL_ONCE = """
@@ -123,6 +123,20 @@ with here.config.watch("offsets/", initial=True) as events:
     print(next(iter(events)).value > 0)
 here.stop()
 """
+
+
+def test_a_set_is_reconciled_with_a_table(workdir: Path) -> None:
+    table = """
+from types import SimpleNamespace
+rows = {"1": SimpleNamespace(when="@daily", zone="UTC"), "2": SimpleNamespace(when="often", zone="UTC")}
+load_active_row = rows.get
+active_ids = rows.keys
+logging.disable()
+reconcile()
+print(list(report.items()))
+here.stop()
+"""
+    assert forked_output("\n".join(blocks(read("schedule-sets"))) + table, workdir).endswith("+00:00\n['1']\n")
 
 
 def test_the_code_for_shards(workdir: Path) -> None:

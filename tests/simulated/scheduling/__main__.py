@@ -1,8 +1,8 @@
 """Schedules in virtual time.
 
 `preference` checks on random groups that faulty workers cost no run. `takeovers` checks the same for kills of the
-member, and `outages` which interrupted attempts count. The others run at full length:
-the README's example, an interval of 1 s, or a daily and a monthly job.
+member, and `outages` which interrupted attempts count. `edits` checks a schedule set under racing edits.
+The others run at full length: the README's example, an interval of 1 s, or a daily and a monthly job.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from itertools import count
 
 from scheduling.clients import DEPLOYMENTS
 from scheduling.deployment import DAY
+from scheduling.edits import Edits
 from scheduling.long_run import calendar_jobs, every, long_run, readme_job
 from scheduling.outages import Outage
 from scheduling.preference import Scenario
@@ -30,7 +31,9 @@ RUNS = {
 }
 
 parser = argparse.ArgumentParser(prog="python tests scheduling", description=__doc__)
-parser.add_argument("run", choices=["preference", "takeovers", "outages", *RUNS], nargs="?", default="preference")
+parser.add_argument(
+    "run", choices=["preference", "takeovers", "outages", "edits", *RUNS], nargs="?", default="preference"
+)
 parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="the first seed")
 parser.add_argument("--seconds", type=float, default=120, help="how long to try further seeds; default: 120")
 parser.add_argument("--days", type=float, help="default: 400 for calendar, otherwise 3")
@@ -44,6 +47,8 @@ if options.run not in RUNS:
     for seed in count(options.seed):
         if options.run == "takeovers":
             Takeovers(seed).run()
+        elif options.run == "edits":
+            Edits(seed).run()
         elif options.run == "outages":
             Outage.random(seed).run()
         else:

@@ -245,6 +245,8 @@ def _check_expression(when: str) -> str:
             _cron(expression, datetime.fromtimestamp(_RECENT, timezone.utc))
         except CronSimError as error:
             problem = str(error)
+            if "-sun" in expression.lower():
+                problem += ". A range cannot end with SUN, so write 7 there, as in SAT-7"
         else:
             return expression
     raise ConfigurationError(

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from coord._consensus.wire.job_items import set_of
+from coord._consensus.wire.job_items import item_of, set_of
 from coord._features.hold import Hold, give_up
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
@@ -237,9 +237,10 @@ class ScheduleCheck:
             self.has_run = True
             if has_missed and self._timer.is_unreported((set_of(schedule.name), "missed")):
                 _log.warning(
-                    "Schedule %r missed its run before %s, and other items of its set may have missed theirs. Unless "
+                    "Item %r of set %r missed its run before %s, and other items may have missed theirs. Unless "
                     "the workers were down, raise max_running or shorten the runs.",
-                    schedule.name,
+                    item_of(schedule.name),
+                    set_of(schedule.name),
                     run.key,
                 )
             self._timer.on_call(schedule.name, schedule.timetable.after(store.now()) or math.inf)

@@ -281,3 +281,11 @@ def test_withdrawing_a_set_keeps_its_items(single):
     declare(single)
     single.run_until(NOON + 9)
     assert dues(single) == [2, 6, 8]
+
+
+def test_the_error_for_a_range_that_ends_on_sunday_has_a_remedy(single):
+    items = declare(single)
+    with pytest.raises(coord.ConfigurationError, match="as in SAT-7"):
+        items.set("a", "0 9 * * sat-sun")
+    items.set("a", "0 9 * * SAT-7")
+    assert items.items()["a"].next_due.strftime("%a") == "Sat"

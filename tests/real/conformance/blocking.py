@@ -20,7 +20,7 @@ import coord.aio
 from support.waiting import MAX_WAIT
 
 #: Methods that return a decorator for coroutine functions.
-_DECORATOR_FACTORIES = {"locked", "once", "schedule", "leader_only"}
+_DECORATOR_FACTORIES = {"locked", "once", "schedule", "schedule_set", "leader_only"}
 #: Methods whose first argument is a coroutine function.
 _TAKE_COROUTINE_FUNCTION = {
     *("run", "run_transaction"),
@@ -227,6 +227,8 @@ class BlockingMap(Blocking):
 
 def _blocking_function(decorated, loop: EventLoop):
     """Return the blocking form of a decorated coroutine function, and of its methods if it is a job."""
+    if isinstance(decorated, Blocking):  # a schedule set
+        return decorated
 
     @functools.wraps(decorated)
     def call(*arguments, **keywords):
@@ -235,6 +237,6 @@ def _blocking_function(decorated, loop: EventLoop):
     def call_method(name, /, *arguments, **keywords):
         return loop.call(lambda: getattr(decorated, name)(*arguments, **keywords))
 
-    for name in ("run", "pause", "resume", "trigger", "last_success") if hasattr(decorated, "run") else ():
+    for name in ("run", "pause", "resume", "trigger", "last_success", "next_due") if hasattr(decorated, "run") else ():
         setattr(call, name, functools.partial(call_method, name))
     return call

@@ -115,3 +115,15 @@ def test_a_wrapper_surrounds_each_scheduled_run(here, fork, name):
     fork(in_parent=here.stop)
     assert [steps.get(timeout=MAX_WAIT) for _ in range(3)] == [coord.Work("schedule", name), "ran", "exited"]
     here.stop()
+
+
+@pytest.mark.only_on("single", "aio-open")
+def test_next_due_is_in_the_time_zone_and_ignores_pauses_and_jitter(here, name):
+    job = here.schedule(name, LONG_PERIOD, tz="Asia/Kolkata", jitter=3600)(lambda: None)
+    job.pause()
+    due = job.next_due()
+    assert due.timestamp() == (time.time() // LONG_PERIOD + 1) * LONG_PERIOD
+    assert due.utcoffset() == timedelta(hours=5.5)
+    with pytest.raises(TypeError, match="Only a schedule"):
+        here.once(f"{name}-once", key="k")(lambda: None).next_due()
+    here.stop()

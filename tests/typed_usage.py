@@ -271,3 +271,23 @@ async def awaited(billing: Billing) -> coord.aio.AsyncJob[int]:
     assert_type(await there.lock("x").acquire(), coord.Hold)
     assert_type(await there.lock("x").acquire(timeout=MINUTE), coord.Hold | None)
     return poll
+
+
+@here.schedule_set("reports", max_running=2, retry=MINUTE)
+def reports(item: str, due: datetime) -> None:
+    reports.set(item, due + MINUTE, tz=timezone.utc)
+    reports.set(42, "@daily")  # type: ignore[arg-type]
+    reports.pause(item, MINUTE)
+    assert_type(reports, coord.ScheduleSet)
+    assert_type(reports.items()[item].next_due, datetime)
+    assert_type(reports.trigger(item), coord.JobRun)
+    assert_type(report.next_due(), datetime)
+
+
+@there.schedule_set("reminders")
+async def reminders(item: str) -> None:
+    await reminders.set(item, MINUTE)
+    assert_type(await reminders.items(), dict[str, coord.ScheduleItem])
+    assert_type(await reminders.remove(item), bool)
+    assert_type(reminders.sync, coord.ScheduleSet)
+    assert_type(await poll.next_due(), datetime)

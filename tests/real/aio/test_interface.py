@@ -50,6 +50,7 @@ def pairs():
             "Observation": lambda here: here.election("e").observe(),
             "Party": lambda here: here.party("p"),
             "Register": lambda here: here.register("r"),
+            "ScheduleSet": lambda here: here.schedule_set("s")(lambda item: None),
             "Session": lambda here: here.session,
             "Shards": lambda here: here.shards("s", count=1),
             "Transaction": lambda here: here.config.transaction(),

@@ -137,6 +137,22 @@ def test_schedules(here, prefix):
     here.stop()
 
 
+@covers(name="Coordinator.schedule_set", item=of("ScheduleSet", "set remove pause resume trigger"))
+@pytest.mark.only_on("node")
+def test_schedule_sets(here, prefix):
+    for text in (Odd, member):
+        name = prefix + text.__name__
+        reports = here.schedule_set(text(name), tz=text("UTC"))(lambda item: None)
+        reports.set(text("a"), text("@yearly"))
+        assert reports.items()["a"][:2] == ("0 0 1 1 *", "UTC")
+        reports.pause(text("a"))
+        assert reports.trigger(text("a"), timeout=MAX_WAIT).outcome == "ran"
+        assert reports.resume(text("a"))
+        assert reports.remove(text("a"))
+        assert here.unschedule(name)
+    here.stop()
+
+
 @covers(
     name="Party Barrier DoubleBarrier Counter " + of("Coordinator", "party barrier double_barrier counter"),
     member="Party Coordinator.party",
@@ -261,7 +277,7 @@ EXEMPT = re.compile(
 
 
 def test_every_name_key_and_prefix_is_covered():
-    named = r"\((name|key|prefix|to|member|resource|group|cache|process|participants|finished)\)"
+    named = r"\((name|item|key|prefix|to|member|resource|group|cache|process|participants|finished)\)"
     found = {
         label for label, annotation in parameters(coord).items() if re.search(named, label) and "str" in annotation
     }

@@ -72,6 +72,10 @@ def on_stuck(make):
     return case
 
 
+def run_item(node, fn, called):
+    return node.schedule_set("set", immediately=True)(fn).set("item", "@yearly")
+
+
 def on_assigned(node, fn, called):
     node.shards("s", count=1).on_assigned(fn)
 
@@ -180,6 +184,7 @@ CALLBACKS = {
 }
 #: The result matters, but the function is called in the background.
 BACKGROUND = {
+    "Coordinator.schedule_set()(fn)": run_item,
     "Node(healthcheck)": healthcheck(coord.Node),
     "from_env(healthcheck)": healthcheck(partial(coord.from_env, data_dir="data")),
     "open(healthcheck)": healthcheck(partial(coord.open, data_dir="data")),
@@ -271,6 +276,7 @@ AWAITED = {
     "aio.Coordinator.once(key)": lambda node, fn, called: node.once("job", key=fn)(partial(asyncio.sleep, 0))(),
     "aio.Coordinator.run_transaction(fn)": lambda node, fn, called: node.run_transaction(fn),
     "aio.Coordinator.schedule()(fn)": lambda node, fn, called: node.schedule("job", "@yearly")(fn)(),
+    "aio.Coordinator.schedule_set()(fn)": run_item,
     "aio.Coordinator.shards(on_stuck)": async_shard_on_stuck,
     "aio.Election.observe(callback)": lambda node, fn, called: node.election("e").observe(fn),
     "aio.Election.on_elected(fn)": partial(async_hook, "on_elected"),
@@ -300,7 +306,7 @@ WRAPPERS = {
     "aio.Coordinator.wrap_work(wrapper)": coord.aio.Coordinator,
 }
 #: Only coord calls these.
-INTERNAL = re.compile(r"(aio\.)?(Health|Hold|Leadership|Observation|RegisterUnknown|Watch|Watch\.when_over)\(")
+INTERNAL = re.compile(r"(aio\.)?(Health|Hold|Leadership|Observation|RegisterUnknown|ScheduleSet|Watch(\.when_over)?)\(")
 
 
 @pytest.fixture

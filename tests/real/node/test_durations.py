@@ -51,6 +51,12 @@ def job(here, name="job"):
     return here.schedule(name, "@yearly", replace=True)(nothing if hasattr(here, "sync") else lambda: None)
 
 
+def schedule_set(here):
+    reports = here.schedule_set("reports", replace=True)(lambda item: None)
+    getattr(reports, "sync", reports).set("item", "@yearly")
+    return reports
+
+
 async def acquire(here, **duration):
     lock = here.lock("lock")
     assert await done(lock.acquire(**duration))
@@ -106,13 +112,14 @@ HANDLES = {
     "Shards": lambda here: here.shards("shards", count=1),
     "Job": job,
     "AsyncJob": job,
+    "ScheduleSet": schedule_set,
     "FenceGuard": lambda here: coord.FenceGuard,
 }
 #: A value for each required parameter, by name.
 REQUIRED = {
     **{"key": "k", "name": "other", "prefix": "p/", "value": 1, "revision": 1, "version": 1, "ttl": MAX_WAIT},
     **{"when": "@yearly", "id": "5f3a9c0e12b7d481-17-3", "session": 1, "database": "unused.db", "fn": lambda value: 1},
-    **{"address": "ipc:///nonexistent/member", "text": f"v1:{'0' * 32}:x:1:1:1:lock"},
+    **{"address": "ipc:///nonexistent/member", "text": f"v1:{'0' * 32}:x:1:1:1:lock", "item": "item"},
 }
 #: The calls that need more than that. Each takes the coordinator and the duration.
 CALLS = {

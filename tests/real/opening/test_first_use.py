@@ -84,6 +84,7 @@ RAISING = {
     "Register.increment": lambda here, t: here.register("r").increment(timeout=t),
     "Register.set": lambda here, t: here.register("r").set(1, timeout=t),
     "Register.update": lambda here, t: here.register("r").update(str, timeout=t),
+    "ScheduleSet.trigger": lambda here, t: here.schedule_set("s")(lambda item: None).trigger("i", timeout=t),
     "Shards.owners": lambda here, t: here.shards("s", count=1).owners(timeout=t),
     "Transactions.in_doubt": lambda here, t: here.transactions.in_doubt(timeout=t),
     "Transactions.resolve": lambda here, t: here.transactions.resolve("id", timeout=t),

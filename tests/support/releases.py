@@ -11,8 +11,9 @@ from support.checkout import ROOT
 
 RELEASE_0_3 = "3cc4c0be"
 RELEASE_0_4 = "9e52bd75"
+RELEASE_0_5 = "c143d80a"
 #: The latest release, to which users must be able to roll back.
-PREVIOUS = "c143d80a"
+PREVIOUS = RELEASE_0_5
 
 
 def unpack(commit: str, parent: Path) -> Path:

@@ -23,6 +23,7 @@ from coord._backends.etcd.layout import Layout
 from coord._consensus.wire.job_summary import record_path
 from coord._consensus.wire.timetable import period_key
 from coord.cli import move_etcd
+from schedules.sets import check_items, store_items
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
@@ -378,3 +379,10 @@ def test_wrong_usage(old):
     assert "--to" in error_line(2, "move", *old.at)
     assert "Invalid etcd address" in error_line(2, "move", "--to", "nothing", *old.at)
     assert old.is_open()
+
+
+def test_the_items_of_a_schedule_set_arrive(old):
+    store_items(old.node)
+    done = old.move()
+    assert done.returncode == 0, done.stderr
+    check_items(old.new())

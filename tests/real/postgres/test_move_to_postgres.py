@@ -20,6 +20,7 @@ from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
 from coord._features.candidate import Candidate
 from coord.cli.move_postgres import PostgresTarget
+from schedules.sets import check_items, store_items
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -258,3 +259,10 @@ def test_a_mover_is_paused_before_each_request(url, others):
 @pytest.mark.parametrize("others", [[cut], [Source.move], [undo, move]], ids=name_of)
 def test_an_undo_is_paused_before_each_request(url, others):
     assert check_each_interruption(url, hand_over, lambda old: old.move("--undo"), others, undo) > 4
+
+
+def test_the_items_of_a_schedule_set_arrive(old):
+    store_items(old.node)
+    done = old.move()
+    assert done.returncode == 0, done.stderr
+    check_items(old.new())

@@ -224,3 +224,11 @@ def test_reads_are_compared_with_redis() -> None:
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=LONG_WAIT)
     assert run.returncode == 0, run.stderr
     assert [len(re.findall(r"[\d.]+ [µm]s \|", row)) for row in run.stdout.splitlines()[2:]] == [2, 2, 1]
+
+
+@pytest.mark.slow
+def test_schedule_sets_are_compared_with_ordinary_schedules() -> None:
+    command = [sys.executable, "-m", "benchmarks.schedule_sets", "--items", "20", "--idle", "0.1"]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * LONG_WAIT)
+    assert run.returncode == 0, run.stderr
+    assert re.search(r"\| drain, until the last start \| - \| [\d.]+ s \| [\d.]+ s \|", run.stdout)

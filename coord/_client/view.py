@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.wire.owner_names import shown
 from coord.errors import CoordError, OutcomeUnknown, TooStale, Unavailable
@@ -130,7 +131,7 @@ class PrefixCopy(Protocol):
     """A continuously updated copy of the keys under one prefix. Use it only on the loop thread."""
 
     @property
-    def store(self) -> ConfigReader | None:
+    def store(self) -> ConfigStore | None:
         """The local copy of the keys, or None until the initial load is complete."""
         ...
 

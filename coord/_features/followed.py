@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from coord._client.loop import Loop
 from coord._client.view import PrefixCopy
+from coord._consensus.machine.config_store import ChangeCursor, ConfigStore
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
@@ -42,6 +43,7 @@ class Followed:
         self._copy: PrefixCopy | None = None
         self._backoff = Backoff()
         self._is_open = False
+        self._cursor: ChangeCursor | None = None
         self._reminded_at = -math.inf
 
     def subscribe(self) -> None:
@@ -62,21 +64,40 @@ class Followed:
     def close(self) -> None:
         if self._copy is not None:
             self._copy.close()
+        self._cursor = None
         self._copy = None
         self._is_open = False
 
     @property
+    def _store(self) -> ConfigStore | None:
+        return self._copy.store if self._is_open and self._copy is not None else None
+
+    @property
     def revision(self) -> int:
         """A number that changes whenever the copy does."""
-        store = self._copy.store if self._is_open and self._copy is not None else None
+        store = self._store
         return 0 if store is None else store.revision
 
+    def take_changes(self) -> list[str] | None:
+        """Return the keys that have changed since the last call, or None if any key may have changed.
+
+        All later writes of the store stay in memory until the next call, or until `forget_changes`.
+        """
+        store = self._store
+        if store is not None and self._cursor is not None and (keys := self._cursor.advance(store)) is not None:
+            return [key for key in keys if key.startswith(self._prefix)]
+        self._cursor = None if store is None else store.cursor()
+        return None
+
+    def forget_changes(self) -> None:
+        self._cursor = None
+
     def get(self, key: str) -> KeyRecord | None:
-        store = self._copy.store if self._is_open and self._copy is not None else None
+        store = self._store
         return None if store is None else store.get(key)
 
     def items(self) -> list[tuple[str, KeyRecord]]:
-        store = self._copy.store if self._is_open and self._copy is not None else None
+        store = self._store
         return [] if store is None else store.range(self._prefix)[1]
 
     def _on_change(self) -> None:

@@ -267,7 +267,7 @@ class _LocalFollowing:
         self._ended = ended
         self._loop = loop
         watches = copy.watches
-        self.store: ConfigReader = copy.machine.store
+        self.store = copy.machine.store
         self._watch = Watch(
             prefix,
             conflate=True,

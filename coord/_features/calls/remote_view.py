@@ -42,6 +42,7 @@ from coord._client.view import (
 from coord._client.watches import Watch
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import FIRST_VERSION, KEY_BYTES_MAX
+from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.lock_table import HoldRecord, Waiting
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.transaction_rows import Row
@@ -672,7 +673,7 @@ class _RemoteFollowing:
         self._stream = remote.subscriptions.watch(prefix, BEGINNING, mirror)
 
     @property
-    def store(self) -> ConfigReader | None:
+    def store(self) -> ConfigStore | None:
         return self._mirror.store
 
     def includes(self, revision: int) -> bool:

@@ -117,6 +117,10 @@ class ScheduleCheck:
         #: Acquired permanently by the first call of `_end`. The plan then belongs to the timer.
         self._ended = threading.Lock()
 
+    @property
+    def is_stuck(self) -> bool:
+        return self in self._past.stuck
+
     def work(self) -> None:
         """Perform the check, and log its errors."""
         name, timer, finding = self._schedule.name, self._timer, Finding(wait=None)
@@ -211,7 +215,8 @@ class ScheduleCheck:
             return locked
         elif obstacle == GIVEN_UP or (obstacle in (None, RESTING) and plan.is_missed()):
             reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
-            _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
+            if not schedule.is_item or self._timer.is_unreported((set_of(schedule.name), reason)):
+                _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
         elif obstacle is None:
             return None
         else:

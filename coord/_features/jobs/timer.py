@@ -54,6 +54,10 @@ _CLOCK_SECONDS = 1.0
 _HORIZON_SECONDS = 3.0
 #: Each change of a followed prefix costs time for every schedule, so changes are handled at most this often.
 _CHANGES_SECONDS = 0.1
+#: Added for each due item of a set, because thousands of them may fail together.
+_ITEM_CHANGES_SECONDS = 0.0004
+#: A wait for a slot is reported after this many seconds, even if the run can still start.
+_LONG_WAIT_SECONDS = 3600.0
 #: Seconds before a lasting problem is logged again.
 _REPORT_SECONDS = 600.0
 #: Seconds for which a process cannot start a run before it asks the other workers not to wait for it.
@@ -241,6 +245,8 @@ class Timer:
     def update_feeds(self) -> None:
         """Apply a change of `SETS`."""
         wanted = SETS.get(self._caller).copy()
+        if wanted == {name: feed.definition for name, feed in self._feeds.items()}:
+            return
         for name in self._feeds | wanted:
             if name in self._feeds and self._feeds[name].definition is not wanted.get(name):
                 self._feeds.pop(name).close()
@@ -252,6 +258,7 @@ class Timer:
     def serving_changed(self) -> None:
         for feed in self._feeds.values():
             feed.release_slot()
+            feed.keys.forget_changes()
         self._announce()
         self._on_change("")
         self.tick_in(0.0)
@@ -264,7 +271,8 @@ class Timer:
     def _handle_changes(self) -> None:
         self._keep_subscribed()
         changes, self._changes = self._changes, set()
-        self._changes_at = self._loop.clock() + _CHANGES_SECONDS
+        items = sum(self._entries[name].schedule.is_item for name in self._wake) if self._feeds else 0
+        self._changes_at = self._loop.clock() + _CHANGES_SECONDS + items * _ITEM_CHANGES_SECONDS
         if SERVING in changes:
             self._roster.load(self._followed[SERVING].items())
         if changes & {SERVING, ""}:
@@ -476,7 +484,7 @@ class Timer:
             return False
         elif entry.schedule.is_item:
             waiting = self._feeds[set_of(name)].waiting
-            waiting[name] = None
+            waiting[name] = now + (min(plan.window(now), _LONG_WAIT_SECONDS) if trigger is None else math.inf)
             waiting.move_to_end(name, last=trigger is None)
             return False
         elif trigger is None and not self._has_room(entry) and self._postpone(entry, now):
@@ -513,13 +521,15 @@ class Timer:
     def _on_end(self, name: str, finding: Finding) -> None:
         check, now = self._checks.pop(name), self._loop.wall_clock()
         self._running.pop(name, None)
+        if check.is_stuck and set_of(name) in self._feeds:
+            self._feeds[set_of(name)].stuck.append(check)
         if (entry := self._entries.get(name)) is not None and not self._stopping:
             if entry.plan is check.plan:
                 if finding.is_locked and not self._held_locks.observe(name):
                     finding = finding._replace(wait=None)
                 penalty = entry.penalty
                 entry.learn(check, finding, now, self._loop.clock() - check.started_at)
-                if entry.penalty != penalty:
+                if entry.penalty != penalty and not entry.schedule.is_item:
                     self._announce()
             self._plan(entry, now)
         self._withdrawals.update()

@@ -81,6 +81,7 @@ WALL_CLOCK_USERS = {
     "coord/_features/cluster.py": "when somebody began to lead, shown to people",
     "coord/_backends/etcd/locks.py": "when a lock was asked for and granted, shown to people",
     "coord/_backends/etcd/view.py": "the same",
+    "examples/tenant_schedules.py": "the time of a single run",
     "examples/rate_limit.py": "time slots that all machines share",
 }
 #: The only doors to these libraries.

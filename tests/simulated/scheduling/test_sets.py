@@ -186,6 +186,8 @@ def test_runs_that_are_due_together_share_the_slots_and_the_workers(site):
 
 def test_an_overloaded_set_starves_no_item_and_reports_the_missed_runs(site, caplog):
     items = declare(site, lambda run: site.group.run(1) or run.name != "a" or fail(run), max_running=1, retry=0)
+    items.pause()  # an earlier pause must not explain the missed runs
+    items.resume()
     for item in "abcdef":
         items.set(item, 2)
     site.run_until(NOON + 35)
@@ -289,3 +291,71 @@ def test_the_error_for_a_range_that_ends_on_sunday_has_a_remedy(single):
         items.set("a", "0 9 * * sat-sun")
     items.set("a", "0 9 * * SAT-7")
     assert items.items()["a"].next_due.strftime("%a") == "Sat"
+
+
+def test_an_item_that_a_fast_clock_has_advanced_is_reported_and_repaired(single, caplog):
+    items = declare(single)
+    items.set("a", 5)
+    for error in DAY, 0:
+        single.set_clock(single.names[0], error)
+        single.group.run(2.5)
+    assert "ahead of this one" in logged(caplog)
+    assert items.items()["a"].next_due > moment(NOON + DAY)
+    items.set("a", 5)
+    single.run_until(NOON + 11)
+    assert dues(single) == [DAY, 10]
+
+
+def test_a_pause_during_a_removal_is_removed_too(single, monkeypatch):
+    items = declare(single)
+    items.set("a", HOUR)
+    deletion = store.deletion
+    monkeypatch.setattr(store, "deletion", lambda *arguments: (deletion(*arguments), items.pause("a"))[0])
+    items.remove("a")
+    assert not item_keys(single)
+
+
+@pytest.mark.parametrize("succeeds", [False, True])
+def test_a_run_does_not_affect_an_item_that_was_removed_and_added_again(single, succeeds):
+    def work(run):
+        if len(single.runs) == 1:
+            items.remove("a")
+            items.set("a", moment(run.due))
+            assert succeeds
+
+    items = declare(single, work)
+    items.set("a", moment(NOON + 2))
+    single.run_until(NOON + 6)
+    assert dues(single) == [2, 2]
+
+
+def test_runs_that_wait_for_a_hung_run_are_reported(single, caplog):
+    items = declare(single, lambda run: single.group.run(HOUR), max_running=1)
+    items.set("a", moment(NOON))
+    items.set("b", 3)
+    single.run_until(NOON + 5)
+    assert "wait for a slot" not in logged(caplog)
+    single.run_until(NOON + 8)
+    assert "1 runs that wait for a slot" in logged(caplog)
+
+
+def test_the_hung_threads_of_a_set_are_limited(single, monkeypatch, caplog):
+    monkeypatch.setattr(feed, "_STUCK_MAX", 2)
+    items = declare(single, lambda run: single.group.run(HOUR), max_running=1, time_limit=1)
+    for item in "abcdef":
+        items.set(item, moment(NOON + 2))
+    single.run_until(NOON + 10)
+    assert len(single.runs) == 3  # the third had already requested its slot
+    assert "cancelled runs have not returned" in logged(caplog)
+
+
+def test_an_item_with_an_unknown_zone_hides_no_other(single):
+    items = declare(single)
+    items.set("a", 2)
+    items.set("b", 2)
+    config = single.group.leader().config
+    path = item_keys(single)[0]
+    config[path] |= {"tz": "Mars/Olympus"}
+    single.run_until(NOON + 3)
+    assert list(items.items()) == ["a", "b"]
+    assert [run.name for run in single.runs] == ["b"]

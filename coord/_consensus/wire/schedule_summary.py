@@ -35,6 +35,8 @@ class StoredSchedule(NamedTuple):
     definition: str = ""
     #: Seconds after `next` at which its run is meant to start, because of `jitter` or `immediately`.
     start_delay: float = 0.0
+    #: Seconds after that in which the run may start. Only the items of sets store this.
+    grace: float = math.inf
 
 
 class ScheduleSummary(NamedTuple):
@@ -62,7 +64,8 @@ def read_schedule(path: str, value: object) -> StoredSchedule | None:
     if name and (_is_text(when) or _is_number(when)) and _is_text(tz) and _is_number(due) and _is_number(renewed):
         # Workers of 0.3.0 advance `next` and leave `start` behind.
         delay = min(max(value["start"], due), following) - due if _is_number(value.get("start")) else 0.0
-        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES), delay)
+        grace = value["grace"] if _is_number(value.get("grace")) and value.get("first") != due else math.inf
+        return StoredSchedule(name, when, tz, due, renewed, following, path.removeprefix(SCHEDULES), delay, grace)
     return None
 
 
@@ -97,8 +100,8 @@ def summarize_schedules(
     """Return a summary of each job that has a schedule, ordered by name. See `current_schedules` for `serving`."""
     by_name, summaries = {job.name: job for job in jobs}, []
     # A job is overdue only from the end of its pause.
-    resumed_at = {name: _end_of(pause, now) for name, pause in last_pauses(pauses).items()}
-    for name, (_, when, tz, due, _, following, _, delay) in sorted(current_schedules(stored, serving).items()):
+    resumed_at = {name: end_of_pause(pause, now) for name, pause in last_pauses(pauses).items()}
+    for name, (_, when, tz, due, _, following, _, delay, _) in sorted(current_schedules(stored, serving).items()):
         job = by_name.get(name)
         # A first attempt gets one period. After that it blocks a later due time, and may be hanging.
         deadline = max(due, job.began) + following - due if job and _is_first_attempt(job, due) else due + delay
@@ -108,7 +111,8 @@ def summarize_schedules(
     return summaries
 
 
-def _end_of(pause: Pause, now: float) -> float:
+def end_of_pause(pause: Pause, now: float) -> float:
+    """Return the time from which a job can be overdue again; infinity during the pause."""
     if pause.is_active(now):
         return math.inf
     # An end in the future comes from a clock that is ahead, and must not silence the alert.

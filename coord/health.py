@@ -15,7 +15,7 @@ from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
-from coord._features.dashboard.job_rows import attempt_row, job_row
+from coord._features.dashboard.job_rows import attempt_row, item_rows, job_row
 from coord._features.jobs.records import timestamp
 from coord._features.local_leader import LocalHost, why_not_elected
 from coord._features.problems.find import find_problems, problem_fields, why_outdated
@@ -118,8 +118,10 @@ class Health(ABC):
             if problem:
                 raise Unavailable(problem)
             return None
-        attempts = [attempt_row(attempt, listing.now, tracebacks) for attempt in job.attempts]
-        return json.dumps({**job_row(name, job, listing.now), **_freshness(listing, problem), "attempts": attempts})
+        details = {"attempts": [attempt_row(attempt, listing.now, tracebacks) for attempt in job.attempts]}
+        if job.set is not None:
+            details["items"] = item_rows(job.set)
+        return json.dumps({**job_row(name, job, listing.now), **_freshness(listing, problem), **details})
 
     def _with_jobs(self, seconds: float) -> tuple[dict[str, Any], Listing | None, str]:
         """Return the report, the latest listing of the jobs, and the reason why that listing is outdated or ""."""

@@ -17,6 +17,7 @@ from coord._client import counters as events
 from coord._client.counters import Counters, Event
 from coord._consensus.security.permissions import ELECTION as ELECTION_PREFIX
 from coord._consensus.security.permissions import UPDATE as UPDATE_PREFIX
+from coord._consensus.wire.job_items import SLOTS_LABEL, set_of
 from coord._consensus.wire.job_summary import LOCK as JOB_PREFIX
 from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary
@@ -192,7 +193,7 @@ class PerNameTotals:
 
     def _subject(self, lock: str) -> Subject:
         if lock.startswith(JOB_PREFIX):
-            return JOB, self._label(lock.removeprefix(JOB_PREFIX))
+            return JOB, self._label(set_of(lock.removeprefix(JOB_PREFIX)))
         if lock.startswith(ELECTION_PREFIX):
             return ELECTION, self._label(lock.removeprefix(ELECTION_PREFIX))
         # `config.update` takes a lock for each contended key. These must not crowd out the application's locks.
@@ -266,8 +267,9 @@ def _has_series(lock: str) -> bool:
     """Return whether the lock is exported as its own time series. Locks that are used internally by shards are not.
 
     Item locks would crowd out other names, and the planner's election would duplicate the alert for unowned shards.
+    The slots of a schedule set are not exported either, because waiting for them must not raise a lock alert.
     """
-    return not (is_shard_lock(lock) or lock.startswith(ELECTION_PREFIX + PLANNER))
+    return not (is_shard_lock(lock) or lock.startswith((ELECTION_PREFIX + PLANNER, SLOTS_LABEL)))
 
 
 def _combined(histories: Collection[_History]) -> _History:

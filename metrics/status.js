@@ -131,7 +131,7 @@ const showMore = (id, shown, available, count = available) => shown < available 
 // ---- Problems.
 
 /** The tone of each state of a job, worst first. Kinds of problems have the same names. */
-const TONES = {failing: "bad", unserved: "bad", overdue: "bad", paused: "warn", running: "busy", scheduled: "good", idle: "dim"};
+const TONES = {failing: "bad", unserved: "bad", overdue: "bad", paused: "warn", running: "busy", waiting: "busy", scheduled: "good", idle: "dim"};
 const problemTone = ({severity}) => severity === "notice" ? "warn" : "bad";
 
 /** Return the link to the row that a problem is about, if the page has that row. */
@@ -189,7 +189,7 @@ const PAUSES = [["until resumed", ""], ["15 minutes", 900], ["1 hour", 3600], ["
 /** Jobs with problems come first. A job keeps its place while it is open, and when it starts or ends a run. */
 function rank(job) {
   const state = job.state !== "running" ? job.state : job.error ? "failing" : "scheduled";
-  return view.open.get(job.name) ?? Object.keys(TONES).indexOf(state === "idle" ? "scheduled" : state);
+  return view.open.get(job.name) ?? Object.keys(TONES).indexOf(["idle", "waiting"].includes(state) ? "scheduled" : state);
 }
 
 function runChart(runs) {
@@ -225,13 +225,13 @@ function jobRow(job) {
       h("div", {class: "state"}, badge(TONES[job.state] ?? "dim", job.state)),
       h("div", {class: "schedule", "data-label": ""}, scheduleText(job) ?? toned("dim", "when called")),
       h("div", {class: "next", "data-label": job.pause?.until ? "" : "Next"}, nextRun(job)),
-      h("div", {class: "history"}, last ? runChart(job.runs) : toned("dim", "no recent runs")),
+      h("div", {class: "history"}, last ? runChart(job.runs) : !job.set && toned("dim", "no recent runs")),
       h("div", {class: "last", "data-label": "Last"}, last && [ago(last.started), h("small", {}, took(last))])),
     isOpen && jobPanel(job));
 }
 
 function jobPanel(job) {
-  const {attempts, failure} = data.details.get(job.name) ?? {}, {pause} = job;
+  const {attempts, items, failure} = data.details.get(job.name) ?? {}, {pause} = job;
   // The report knows a success whose record has expired, but it lists only some of the jobs.
   const summary = data.report.jobs?.find(row => row.name === job.name);
   const succeeded = summary?.last_success || job.runs.findLast(run => run.state === "done")?.started;
@@ -246,11 +246,26 @@ function jobPanel(job) {
       fact("Running on", job.running_on),
       pause && [fact("Paused", [ago(pause.since), pause.by && ` by ${pause.by}`]), fact("Reason", pause.reason)]),
     data.session?.actions && jobActions(job),
-    h("div", {"data-key": "attempts"},
+    job.set ? itemList(job.set, items, failure) : h("div", {"data-key": "attempts"},
       h("h3", {}, "Attempts"),
       failure && toned("bad", failure),
       attempts?.length ? h("ol", {}, attempts.map(attempt => attemptRow(job, attempt, attempt === firstTraceback)))
         : !failure && toned("dim", attempts ? "No attempts are on record." : "Loading…")));
+}
+
+function itemList(counts, items, failure) {
+  const isCut = items?.filter(({state}) => TONES[state] === "bad").length < counts.failing + counts.overdue;
+  return h("div", {"data-key": "items"},
+    h("h3", {}, "Failing, overdue and running items"),
+    failure && toned("bad", failure),
+    items?.length ? h("ol", {}, items.map(itemRow)) : !failure && toned("dim", items ? "None." : "Loading…"),
+    isCut && toned("dim", "Further items are failing or overdue."));
+}
+
+function itemRow({item, state, due, running_on: worker, error}) {
+  return h("li", {class: "attempt", "data-key": item},
+    h("p", {}, badge(TONES[state], state), h("b", {}, item), toned("dim", `due ${date(due)}`), worker && toned("dim", `on ${worker}`)),
+    error && h("p", {class: "error bad"}, error));
 }
 
 function attemptRow(job, attempt, isExpanded) {
@@ -272,9 +287,9 @@ function jobActions(job) {
   }, label);
   return h("div", {"data-key": "actions"},
     h("form", {class: "actions", "aria-label": `Actions for ${job.name}`},
-      job.schedule !== null && button("run", "run", "Run now"),
+      job.schedule !== null && !job.set && button("run", "run", "Run now"),
       result?.isCompleted && button("again", "again", "Repeat the completed run"),
-      button("cancel", "cancel", "Cancel run", job.running_on !== null),
+      !job.set && button("cancel", "cancel", "Cancel run", job.running_on !== null),
       h("span", {class: "gap"}),
       !job.pause && [
         h("label", {}, h("small", {}, "Reason (optional)"), h("input", {name: "reason", autocomplete: "off"})),

@@ -6,6 +6,7 @@ values in one reading may therefore come from slightly different times.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -13,17 +14,21 @@ from functools import partial
 from coord._client.counters import Counters
 from coord._client.loop import Loop
 from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.job_items import ITEM
 from coord._consensus.wire.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
 from coord._consensus.wire.job_state import StoredRun, read_run
 from coord._consensus.wire.job_summary import DONE, LOCK, record_path
 from coord._consensus.wire.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
+from coord._consensus.wire.set_summary import Overview
 from coord._consensus.wire.timetable import period_key
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
 from coord._features.candidate import ELECTIONS
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JOB_NAMES
+from coord._features.jobs.listing import overview_of, runs_of
 from coord._features.jobs.records import NEWEST
+from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.store import CoordinatorStore
 from coord._member.indexed_state import IndexedState
 from coord._member.jobs import job_summaries
@@ -43,6 +48,9 @@ _JOBS_MAX = 1000
 _RELOAD_SECONDS = 60.0
 #: A client first reads the result of another worker's run this many seconds after its start time.
 _RESULT_SECONDS = 1.0
+#: A client reads a schedule set at this interval in seconds, which grows with the items to bound the CPU time.
+_SET_SECONDS = 15.0
+_SET_SECONDS_PER_ITEM = 0.1
 #: With more sessions than this, a member does not list them.
 _SESSIONS_MAX = 5000
 
@@ -53,15 +61,15 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
 
 def with_state(reading: MetricsReading, copy: IndexedState, now: float) -> MetricsReading:
     """Add the metrics that are derived from the replicated state to `reading`. `now` is a Unix timestamp."""
-    jobs = job_summaries(copy, now, complete=True)
+    overview = copy.schedule_index.overview(job_summaries(copy, now, complete=True), now, complete=True)
     shards = copy.shard_index.summaries()
     reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
     reading.sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
     locks = list(copy.machine.locks.records())
     return reading._replace(
-        jobs=jobs,
-        schedules=copy.schedule_index.summaries(jobs, now, complete=True),
-        paused=_paused(copy.schedule_index.pauses(), now),
+        jobs=overview.jobs,
+        schedules=overview.schedules,
+        paused=_paused(overview.pauses, now),
         led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
     )
 
@@ -130,6 +138,9 @@ class ClientReader(WorkerReader):
         #: By config key, each schedule as it was before its pending run, and when to read the result of that run.
         self._awaited: dict[str, tuple[StoredSchedule, float]] = {}
         self._pauses: dict[str, Pause] = {}
+        #: For each declared set: its last reading, without the items, and when to read it again.
+        self._sets: dict[str, Overview] = {}
+        self._read_set_at: dict[str, float] = {}
         self._loaded: set[str] = set()
         self._reload_at = 0.0
         self._executor: Dispatcher | None = None
@@ -142,6 +153,7 @@ class ClientReader(WorkerReader):
         if (caller := self._caller()) is None:
             return
         self._await_results(caller)
+        self._refresh_sets(caller)
         if self._loop.clock() >= self._reload_at:
             # Another process may have resumed a job.
             self._reload_at = self._loop.clock() + _RELOAD_SECONDS
@@ -170,14 +182,44 @@ class ClientReader(WorkerReader):
             awaited[path] = schedule, 0.0 if has_advanced else at
         self._awaited = awaited
 
+    def _refresh_sets(self, caller: Caller) -> None:
+        now = self._loop.clock()
+        declared = set(SETS.get(caller))
+        for name in {*self._sets, *self._read_set_at} - declared:
+            self._sets.pop(name, None)
+            self._read_set_at.pop(name, None)
+        for name in sorted(declared):
+            if now >= self._read_set_at.setdefault(name, now + _SET_SECONDS):
+                self._read_set_at[name] = math.inf
+                self._in_background(partial(self._load_set, CoordinatorStore(caller), name))
+
+    def _load_set(self, store: CoordinatorStore, name: str) -> None:
+        seconds = _RELOAD_SECONDS
+        try:
+            self._load(store, name)
+            overview = overview_of(store, name, runs_of(store, name))
+            self._sets[name] = overview._replace(sets={})
+            self.counters.changed()
+            seconds = _SET_SECONDS + _SET_SECONDS_PER_ITEM * sum(len(one.items) for one in overview.sets.values())
+        except (CoordError, ValueError) as error:
+            _log.info("Cannot read schedule set %r for the metrics: %s", name, error)
+        finally:
+            self._read_set_at[name] = self._loop.clock() + seconds
+
     def _load_later(self, caller: Caller, name: str, *paths: str) -> None:
+        self._in_background(partial(self._load, CoordinatorStore(caller), name, *paths))
+
+    def _in_background(self, load: Callable[[], None]) -> None:
         self._executor = self._executor or self._loop.executor("metrics")
-        self._executor.run(partial(self._load, CoordinatorStore(caller), name, *paths))
+        self._executor.run(load)
 
     def read(self) -> MetricsReading:
         jobs = [run.summary for run in list(self._jobs.values())[::-1]]
         now, pauses = self._loop.wall_clock(), list(self._pauses.values())
         schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
+        for overview in list(self._sets.values()):
+            jobs += overview.jobs
+            schedules += overview.schedules
         return super().read()._replace(jobs=jobs, schedules=schedules, paused=_paused(pauses, now))
 
     def _load(self, store: CoordinatorStore, name: str, *paths: str) -> None:
@@ -195,6 +237,8 @@ class ClientReader(WorkerReader):
             _log.info("Cannot read the record of job %r for the metrics: %s", name, error)
 
     def _on_record(self, path: str, value: object, *revisions: int) -> None:
+        if ITEM in path:
+            return
         if (run := read_run(path, value, *revisions)) is not None:
             self._loop.post(partial(self._remember, run))
         elif (schedule := read_schedule(path, value)) is not None:

@@ -113,12 +113,13 @@ def _view_of(lock: LockRecord) -> LockView:
 def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
     machine = copy.machine
+    overview = copy.schedule_index.overview(job_summaries(copy, time.time()), time.time())
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
-    jobs = sorted(job_summaries(copy, time.time()), key=lambda job: (not job.failures, job.state != RUNNING))
-    schedules = sorted(copy.schedule_index.summaries(jobs, time.time()), key=lambda schedule: -schedule.overdue)
+    jobs = sorted(overview.jobs, key=lambda job: (not job.failures, job.state != RUNNING))
+    schedules = sorted(overview.schedules, key=lambda schedule: -schedule.overdue)
     # The page marks a schedule as paused only if its pause is listed.
-    listed, paused = {one.name for one in schedules[:_ROWS_MAX]}, copy.schedule_index.pauses()
-    pauses = sorted(active_pauses(paused, time.time()).values(), key=lambda pause: pause.name not in listed)
+    listed = {one.name for one in schedules[:_ROWS_MAX]}
+    pauses = sorted(active_pauses(overview.pauses, time.time()).values(), key=lambda pause: pause.name not in listed)
     return {
         "applied_index": machine.applied_index,
         "turns": counters.iterations,

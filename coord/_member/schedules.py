@@ -14,6 +14,7 @@ from coord._consensus.machine.values import decode_value
 from coord._consensus.wire.job_pause import Pause, is_pause_path, read_pause
 from coord._consensus.wire.job_summary import JobSummary
 from coord._consensus.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
+from coord._consensus.wire.set_summary import Overview, SetSummary, fold, is_part, summarize_sets, without_parts
 from coord._consensus.wire.timetable import SCHEDULES, SERVING
 from coord._platform.gil import yield_gil
 from coord.errors import UnstorableValue
@@ -34,12 +35,18 @@ class _Decoder(Generic[T]):
         self._known: dict[str, tuple[bytes | None, T | None]] = {}
         #: Whether the last call decoded all keys.
         self.is_complete = True
+        #: The keys, the rows and the result of the last call that did.
+        self._last: tuple[list[str], list[bytes | None], list[T]] = [], [], []
 
     def decode(self, keys: list[str], complete: bool) -> list[T]:
+        rows = self._store.packed_rows(keys)
+        last_keys, last_rows, results = self._last
+        if self.is_complete and keys == last_keys and rows == last_rows:
+            return results
         known = self._known
         decoded = {}
         left = len(keys) if complete else _DECODED_MAX
-        for key, row in zip(keys, self._store.packed_rows(keys), strict=True):
+        for key, row in zip(keys, rows, strict=True):
             entry = known.get(key)
             if (entry is None or entry[0] != row) and (left := left - 1) >= 0:
                 value = None if row is None or len(row) > _ROW_BYTES_MAX else _value(unpack(row)[0])
@@ -49,7 +56,10 @@ class _Decoder(Generic[T]):
             if entry is not None:
                 decoded[key] = entry
         self._known, self.is_complete = decoded, left >= 0
-        return [result for _, result in decoded.values() if result is not None]
+        results = [result for _, result in decoded.values() if result is not None]
+        if left >= 0:
+            self._last = keys, rows, results
+        return results
 
 
 class ScheduleIndex:
@@ -64,16 +74,53 @@ class ScheduleIndex:
         self._schedules, self._pauses = _Decoder(store, read_schedule), _Decoder(store, partial(read_pause, host=host))
         #: The store's revision and the arguments of the last `summaries`, its result, and until when that is valid.
         self._last: tuple[object, list[ScheduleSummary], float] = None, [], -math.inf
+        #: The store's revision, and the schedules and pauses at that revision.
+        self._stored: tuple[int, list[StoredSchedule], list[Pause]] = -1, [], []
+        #: The input of the last `summarize_sets`, its result, and its time.
+        self._sets: tuple[object, dict[str, SetSummary], float] = None, {}, 0.0
+        #: The argument and the result of the last `_split`.
+        self._jobs: tuple[list[JobSummary], list[JobSummary], list[JobSummary]] = [], [], []
+
+    def overview(self, jobs: list[JobSummary], now: float, *, complete: bool = False) -> Overview:
+        """Return the jobs, schedules and pauses, with sets folded. A set's summary is cached until an item changes."""
+        schedules, pauses = self._read(complete)
+        parts, others = self._split(jobs)
+        state = schedules, parts, pauses
+        known, sets, since = self._sets
+        if state != known or not all(since <= now < one.valid_until for one in sets.values()):
+            sets = summarize_sets(*state, now)
+            self._sets = state, sets, now
+        return fold(others, self.summaries(others, now, complete=complete), pauses, sets, now)
+
+    def _split(self, jobs: list[JobSummary]) -> tuple[list[JobSummary], list[JobSummary]]:
+        """Return the jobs that belong to sets, and the others."""
+        known, parts, others = self._jobs
+        if jobs != known:
+            # Without a record, a run's start is derived from two clocks, and differs slightly between calls.
+            parts = [job if job.key else job._replace(began=round(job.began)) for job in jobs if is_part(job.name)]
+            others = without_parts(jobs)
+            self._jobs = jobs, parts, others
+        return parts, others
+
+    def _read(self, complete: bool) -> tuple[list[StoredSchedule], list[Pause]]:
+        revision = self._store.revision
+        known, schedules, pauses = self._stored
+        if revision != known:
+            schedules = self.schedules(complete=complete)
+            pauses = self.pauses(complete=complete)
+            if complete:  # another thread may have overwritten the decoders' `is_complete`
+                self._stored = revision, schedules, pauses
+        return schedules, pauses
 
     def summaries(self, jobs: list[JobSummary], now: float, *, complete: bool = False) -> list[ScheduleSummary]:
-        """Return a summary of each schedule. The result is cached until the store changes or a schedule becomes due."""
+        """Summarize each schedule outside of sets. The result is cached until the store changes or a run is due."""
         state = self._store.revision, jobs, complete
         known, summaries, valid_until = self._last
         if state != known or now > valid_until:
             # The workers of one release have equal values.
             serving = map(_value, {self._store.value(key) for key in self._keys(SERVING)})
-            schedules = self.schedules(complete=complete)
-            summaries = summarize_schedules(schedules, jobs, now, self.pauses(complete=complete), serving)
+            schedules, pauses = self._read(complete)
+            summaries = summarize_schedules(without_parts(schedules), jobs, now, pauses, serving)
             first_due = min((summary.next for summary in summaries), default=math.inf)
             is_final = now <= first_due and self._schedules.is_complete and self._pauses.is_complete
             self._last = state, summaries, first_due if is_final else -math.inf

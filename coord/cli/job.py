@@ -15,7 +15,9 @@ from datetime import datetime
 from functools import partial
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
+from coord._consensus.wire.job_items import item_job, set_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
+from coord._features.dashboard.job_rows import item_rows
 from coord._features.jobs import operations
 from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
@@ -42,6 +44,7 @@ def add_parser(subparsers: Subparsers) -> None:
         parser = commands.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}. {details}")
         if action is not _ls:
             parser.add_argument("name", metavar="NAME")
+            parser.add_argument("--item", metavar="ITEM", help="one item of the schedule set NAME")
         add_node_arguments(parser)
         parser.set_defaults(func=partial(_perform, action))
         return parser
@@ -92,6 +95,8 @@ def _time(text: str) -> datetime:
 def _perform(action: _Action, args: argparse.Namespace) -> int:
     if "name" in args:
         check_name(args.name, "job", NAME_BYTES_MAX)
+        if args.item is not None:
+            args.name = item_job(args.name, check_name(args.item, "item", NAME_BYTES_MAX))
     group = selected(args)
     group.timeout = None  # --timeout is for the run, and must not change how long connecting may take
     with group.read() if action in (_ls, _show) else group.connect_existing() as client:
@@ -117,32 +122,40 @@ def _ls(store: JobStore, args: argparse.Namespace) -> int:
 
 def _show(store: JobStore, args: argparse.Namespace) -> int:
     job = find_job(store, args.name, whole=args.output == "json")
-    return _report(args, job_output.as_json(args.name, job), *job_output.job_lines(args.name, job))
+    items = {"items": item_rows(job.set)} if job.set else {}
+    return _report(args, job_output.as_json(args.name, job) | items, *job_output.job_lines(args.name, job))
 
 
 def _pause(store: JobStore, args: argparse.Namespace) -> int:
-    job = find_job(store, args.name).summary
+    job = find_job(store, args.name)
     pause = operations.pause(store, args.name, _operator(), args.duration, args.reason)
-    lines = [f"{args.name} is paused until {job_output.pause_end(pause)}."]
-    if job is not None and job.state == RUNNING:
-        lines.append(f"Its run in {job.by} continues. `coord job cancel` ends it.")
+    lines = [f"{job_output.title(args.name)} is paused until {job_output.pause_end(pause)}."]
+    if job.set is not None and job.set.counts[RUNNING]:
+        lines.append("Its runs in progress continue.")
+    elif job.summary is not None and job.summary.state == RUNNING:
+        lines.append(f"Its run in {job.summary.by} continues. `coord job cancel` ends it.")
     return _report(args, pause.as_json(), *lines)
 
 
 def _resume(store: JobStore, args: argparse.Namespace) -> int:
     if not (resumed := operations.resume(store, args.name, _operator())):
         find_job(store, args.name)
-    text = f"{args.name} was resumed." if resumed else f"{args.name} was not paused."
+    text = job_output.title(args.name) + (" was resumed." if resumed else " was not paused.")
+    if args.item is not None and find_job(store, set_of(args.name)).state == PAUSED:
+        store.warn("The whole set is still paused. To resume it, omit --item.")
     return _report(args, {"name": args.name, "resumed": resumed}, text)
 
 
 def _run(store: JobStore, args: argparse.Namespace) -> int:
-    if find_job(store, args.name).state == PAUSED:
+    job = find_job(store, args.name)
+    operations.refuse_set(job, "run")
+    if job.state == PAUSED:
         store.warn(f"Job {args.name!r} is paused. This command does not resume it.")
     key, attempt = trigger(store, args.name, _operator(), args.due, args.again, args.timeout)
     result = {"name": args.name, "key": key, "outcome": DONE, "attempt": None}
     if attempt is None:
-        return _report(args, result, f"{args.name} has already completed for {key}. Pass --again to repeat the run.")
+        text = f"{job_output.title(args.name)} has already completed for {key}. Pass --again to repeat the run."
+        return _report(args, result, text)
     result |= {"outcome": RAN if attempt.state == DONE else attempt.state, "attempt": attempt._asdict()}
     _report(args, result, *job_output.attempt_lines(attempt))
     return OK if attempt.state == DONE else FAILED
@@ -156,7 +169,7 @@ def _cancel(store: JobStore, args: argparse.Namespace) -> int:
     return _report(
         args,
         {"name": args.name, "key": key, "worker": worker},
-        f"The run of {args.name}{f' for {key}' if key else ''} in {worker} was cancelled.",
+        f"The run of {job_output.title(args.name)}{f' for {key}' if key else ''} in {worker} was cancelled.",
         "It counts as failed, and may be retried unless the job is paused.",
         "A regular function is not interrupted, but it has lost the job's lock.",
     )
@@ -164,4 +177,4 @@ def _cancel(store: JobStore, args: argparse.Namespace) -> int:
 
 def _remove(store: JobStore, args: argparse.Namespace) -> int:
     operations.remove(store, args.name)
-    return _report(args, {"name": args.name}, f"{args.name} was removed.")
+    return _report(args, {"name": args.name}, f"{job_output.title(args.name)} was removed.")

@@ -6,8 +6,10 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
+from coord._consensus.wire.job_items import item_of, set_of
 from coord._consensus.wire.job_pause import Pause
-from coord._features.dashboard.job_rows import is_extra_run, is_given_up, next_due, retry_time
+from coord._consensus.wire.set_summary import SetSummary
+from coord._features.dashboard.job_rows import counts_text, is_extra_run, is_given_up, item_rows, next_due, retry_time
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
@@ -18,6 +20,10 @@ _ATTEMPTS_SHOWN = 5
 _COLOURS = {PAUSED: YELLOW, "failing": RED, "overdue": RED}
 
 
+def title(name: str) -> str:
+    return f"{set_of(name)} item {item_of(name)!r}" if item_of(name) else name
+
+
 def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[str, Any]:
     return {
         "name": name,
@@ -26,6 +32,7 @@ def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[
         "pause": job.pause and job.pause.as_json(),
         "workers": job.workers,
         "attempts": [attempt._asdict() for attempt in job.attempts[:attempts_max]],
+        **({"set": job.set.counts} if job.set else {}),
     }
 
 
@@ -37,18 +44,25 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
         schedule = ["-", "-"] if job.schedule is None else [_next_due(job), str(len(job.workers))]
         rows.append([name, job.state, *last, *schedule, *([retries.get(name, "-")] if retries else [])])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS", *(["RETRY"] if retries else [])
+    if any(job.set for job in jobs.values()):
+        header = *header, "ITEMS"
+        for row, job in zip(rows, jobs.values(), strict=True):
+            row.append(counts_text(job.set) if job.set else "-")
     return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
 
 
 def job_lines(name: str, job: JobStatus) -> Iterator[str]:
-    yield f"job:       {name}"
+    yield f"job:       {title(name)}"
     yield f"state:     {job.state}"
-    if (run := job.summary) is not None and run.state == RUNNING and not run.key:
+    if (run := job.summary) is not None and run.state == RUNNING and not run.key and job.set is None:
         yield f"running:   in {run.by} since {zoned_time(run.began)}, without a record"
     if (pause := job.pause) is not None:
         yield f"paused:    by {pause.by}, from {zoned_time(pause.since)} until {pause_end(pause)}"
         yield from [f"reason:    {pause.reason}"] if pause.reason else []
         yield from [f"resumed:   by {pause.resumed_by}"] if pause.resumed_by else []
+    if job.set is not None:
+        yield from _set_lines(job, job.set)
+        return
     if (schedule := job.schedule) is not None:
         when = f"{schedule.when} ({schedule.tz})" if isinstance(schedule.when, str) else f"every {schedule.when} s"
         yield f"schedule:  {when}"
@@ -58,13 +72,29 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
         yield "retry:     no attempt is left"
     elif job.state == "failing" and is_extra_run(job):
         yield "retry:     none, because the run was manual"
-    elif job.state == "failing" and (retry_at := job.attempts[0].retry_at) is not None:
+    elif job.state == "failing" and job.attempts and (retry_at := job.attempts[0].retry_at) is not None:
         end = "the period ends" if job.schedule is None else "the next due time comes"
         yield f"retry:     not before {zoned_time(retry_at)}, unless {end} first"
     failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
     for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
         yield ""
         yield from attempt_lines(attempt)
+
+
+def _set_lines(job: JobStatus, summary: SetSummary) -> Iterator[str]:
+    yield f"set:       {counts_text(summary)}"
+    yield f"next:      {_next_due(job) if job.schedule else '-'}"
+    yield f"workers:   {', '.join(job.workers) or 'none'}"
+    if not (rows := item_rows(summary)):
+        return
+    yield ""
+    for row in rows:
+        worker = f", in progress in {row['running_on']}" if row["running_on"] else ""
+        error = row["error"] and f": {row['error']}"
+        yield f"item {row['item']!r}, due {zoned_time(row['due'])}: {row['state']}{worker}{error}"
+    if len(summary.troubled) < summary.counts["failing"] + summary.counts["overdue"]:
+        yield "Further items are failing or overdue."
+    yield "Pass --item ITEM to see the attempts of an item."
 
 
 def attempt_lines(attempt: Attempt) -> Iterator[str]:

@@ -10,11 +10,13 @@ from typing import Any
 
 from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, CommandError
-from coord._consensus.wire.job_state import JobHolder, job_state
+from coord._consensus.wire.job_state import JobHolder
 from coord._consensus.wire.job_summary import JobSummary, key_lock
 from coord._consensus.wire.schedule_summary import ScheduleSummary
+from coord._consensus.wire.set_summary import Overview, is_part
 from coord._consensus.wire.timetable import SCHEDULES, period_key
-from coord._features.jobs.listing import LATE_SECONDS, JobRuns, records_of, runs_of, schedules_of
+from coord._features.dashboard.job_rows import counts_text
+from coord._features.jobs.listing import LATE_SECONDS, JobRuns, overview_of, records_of, runs_of
 from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, local_time, report, table, zoned_time
 from coord.cli.selection import selected
@@ -36,18 +38,21 @@ _NO_RECORD = {
 
 def ls(args: argparse.Namespace) -> int:
     with selected(args).read() as client:
-        store, runs, jobs = ControlStore(client, is_local=selected(args).data_dir is not None), [], []
-        for name, job in _read_runs(store, args.name).items():
+        store = ControlStore(client, is_local=selected(args).data_dir is not None)
+        jobs = _read_runs(store, args.name)
+        overview = _read_overview(store, args.name, jobs)
+    runs = []
+    for name, job in jobs.items():
+        if name == args.name or not is_part(name):
             states = job.states()
-            jobs.append(job_state(name, job.last(), job.holder, store.now()))
             for run, path, record in job.records:
                 runs.append((path, run.summary._replace(state=states[run.summary.key]), record))
-        schedules = {one.name: one for one in _read_schedules(store, args.name, jobs)}
+    schedules = {one.name: one for one in overview.schedules}
     listed = [(run, record) for _, run, record in sorted(runs, key=lambda row: row[0])]
     header = ("NAME", "KEY", "STATE", "TRIES", "BY", "BEGAN", "TOOK", "ERROR")
     lines = table(header, [_run_row(run) for run, _ in listed], frozenset(("TRIES", "TOOK")))
     if schedules:
-        rows = [_schedule_row(one) for one in schedules.values()]
+        rows = [_schedule_row(one, overview) for one in schedules.values()]
         lines += ["", *table(("SCHEDULE", "WHEN", "TZ", "NEXT", "OVERDUE"), rows)]
     return report(args, _entries(listed, schedules), lines)
 
@@ -67,14 +72,14 @@ def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
         return jobs
 
 
-def _read_schedules(store: ControlStore, name: str | None, jobs: list[JobSummary | None]) -> list[ScheduleSummary]:
+def _read_overview(store: ControlStore, name: str | None, jobs: dict[str, JobRuns]) -> Overview:
     try:
-        return schedules_of(store, name, jobs)
+        return overview_of(store, name, jobs)
     except CommandError as error:
         _raise_unless_refused(error)
         # The client may have permission to read only the job records.
         complain(f"Schedules are not listed, because {SCHEDULES} cannot be read: {error}")
-        return []
+        return Overview([], [], [], {})
 
 
 def _raise_unless_refused(error: CommandError) -> None:
@@ -106,6 +111,7 @@ def _run_row(run: JobSummary) -> list[str]:
     return [run.name, run.key, run.state, str(run.tries), run.by, local_time(run.began), took, run.error or "-"]
 
 
-def _schedule_row(schedule: ScheduleSummary) -> list[str]:
+def _schedule_row(schedule: ScheduleSummary, overview: Overview) -> list[str]:
+    when = counts_text(overview.sets[schedule.name]) if schedule.name in overview.sets else str(schedule.when)
     overdue = f"{schedule.overdue:.0f}s" if schedule.overdue > LATE_SECONDS else "-"
-    return [schedule.name, str(schedule.when), schedule.tz, zoned_time(schedule.next), overdue]
+    return [schedule.name, when, schedule.tz or "-", zoned_time(schedule.next), overdue]

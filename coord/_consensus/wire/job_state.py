@@ -43,8 +43,8 @@ def holders_by_job(holders: Iterable[tuple[str, JobHolder]]) -> dict[str, JobHol
     jobs: dict[str, JobHolder] = {}
     keys: dict[str, dict[str, JobHolder]] = {}
     for lock, holder in holders:
-        if lock.endswith(SLOTS):
-            continue
+        if lock.endswith(SLOTS) and lock in jobs and holder.held < jobs[lock].held:
+            jobs[lock] = holder  # the latest grant shows whether a set makes progress
         name, is_key, _ = lock.partition(KEY_LOCK)
         jobs.setdefault(name, holder)
         if is_key:

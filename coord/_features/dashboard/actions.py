@@ -96,6 +96,8 @@ def perform(caller: Caller, action: Action, user: str) -> Reply:
     # Inside `coord.testing.in_memory`, a schedule is not stored before its first run.
     if job is None and action.name not in SCHEDULE_NAMES.get(caller):
         raise UnknownJob(f"There is no job {action.name!r} with a schedule or a recorded run.")
+    if job is not None and action.action in ("run", "cancel"):
+        operations.refuse_set(job, action.action)
     try:
         return _ACTIONS[action.action](_Request(caller, store, action, job or JobStatus(), user))
     finally:
@@ -114,6 +116,8 @@ def _pause(request: _Request) -> Reply:
     _, store, action, job, user = request
     operations.pause(store, action.name, user, action.duration, action.reason)
     run = f" Its run in {job.summary.by} continues." if job.summary and job.summary.state == RUNNING else ""
+    if job.set is not None:
+        run = " Its runs in progress continue." if job.set.counts[RUNNING] else ""
     return {"message": f"{action.name} is paused.{run}"}
 
 

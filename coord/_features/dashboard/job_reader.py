@@ -80,7 +80,10 @@ class _ListedStore:
     errors: tuple[type[Exception], ...] = ()
 
     def __init__(self, config: ConfigReader, records: _Rows, holders: Holders, host: str | None) -> None:
-        self._config, self._records, self.holders, self.host = config, records, holders, host
+        self._config = config
+        self._records = records
+        self._holders = holders
+        self.host = host
         #: The jobs that changed during the listing, and whose records were therefore read again.
         self.reread: set[str] = set()
 
@@ -96,6 +99,9 @@ class _ListedStore:
 
     def recent_records(self, prefix: str) -> Iterable[Entry]:
         return _entries(self._records if prefix == RECORDS else select_records(self._config, prefix, RECENT))
+
+    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
+        return {name: holder for name, holder in self._holders().items() if name.startswith(prefix)}
 
     def holder(self, name: str) -> JobHolder | None:
         self.reread.add(name)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from coord._consensus.wire.job_items import item_of
+from coord._consensus.wire.set_summary import COUNTED, TROUBLED_MAX, SetSummary
 from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
@@ -12,12 +14,12 @@ from coord._features.jobs.records import DONE, PAUSED, RUNNING
 from coord.errors import ConfigurationError
 
 #: The states of a job, worst first.
-STATES = "failing", "unserved", "overdue", PAUSED, RUNNING, "scheduled", "idle"
+STATES = "failing", "unserved", "overdue", PAUSED, RUNNING, "waiting", "scheduled", "idle"
 
 
 def state_of(job: JobStatus) -> str:
     """Return the state that `coord job ls` shows, or "unserved" for a waiting schedule that has no live worker."""
-    return "unserved" if job.state in ("overdue", "scheduled") and not job.workers else job.state
+    return "unserved" if job.state in ("overdue", "waiting", "scheduled") and not job.workers else job.state
 
 
 def last_error(job: JobStatus) -> str:
@@ -38,7 +40,7 @@ def retry_time(job: JobStatus, now: float) -> float | None:
 
 def is_extra_run(job: JobStatus) -> bool:
     """Return whether the latest attempt was a manual run that the schedule does not need, and so does not retry."""
-    return job.schedule is not None and not job.schedule.overdue and bool(job.attempts[0].triggered_by)
+    return job.schedule is not None and not job.schedule.overdue and any(one.triggered_by for one in job.attempts[:1])
 
 
 def is_given_up(job: JobStatus) -> bool:
@@ -54,17 +56,41 @@ def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
     return {
         "name": name,
         "state": state_of(job),
-        "schedule": when,
+        "schedule": counts_text(job.set) if job.set else when,
         "next": next_due(job, now),
         "retry_at": retry_time(job, now),
         "given_up": is_given_up(job),
         "overdue": schedule.overdue if schedule else 0.0,
         "pause": pause and {"by": pause.by, "reason": pause.reason, "since": pause.since, "until": pause.ends},
         "workers": len(job.workers),
-        "running_on": job.summary.by if job.summary and job.summary.state == RUNNING else None,
+        "running_on": job.summary.by if job.summary and job.summary.state == RUNNING and not job.set else None,
         "error": last_error(job),
         "runs": [_run(attempt, now) for attempt in reversed(job.attempts)],
+        **({"set": job.set.counts} if job.set else {}),
     }
+
+
+def counts_text(summary: SetSummary) -> str:
+    """Return a text such as "500 items, 2 failing, 10 running"."""
+    counts = summary.counts
+    return ", ".join([summary.size, *(f"{counts[state]} {state}" for state in COUNTED if counts[state])])
+
+
+def item_rows(summary: SetSummary) -> list[dict[str, Any]]:
+    """Return a bounded list of a set's failing and overdue items, followed by running ones, which may be the cause."""
+    running = [item for item in summary.items.values() if item.run and item.run.state == RUNNING]
+    running.sort(key=lambda item: item.run.began if item.run else 0.0)
+    return [
+        {
+            "item": item_of(schedule.name),
+            "state": state,
+            "due": schedule.next,
+            "failures": run.failures if run else 0,
+            "running_on": run.by if run and run.state == RUNNING else None,
+            "error": first_line(run.error) if run else "",
+        }
+        for schedule, run, state, _ in dict.fromkeys(summary.troubled + running[:TROUBLED_MAX])
+    ]
 
 
 def attempt_row(attempt: Attempt, now: float, tracebacks: bool) -> dict[str, Any]:
@@ -90,7 +116,7 @@ def next_due(job: JobStatus, now: float) -> float | None:
     if job.schedule is None or job.state == PAUSED:
         return None
     # The stored due time advances only when a run succeeds.
-    if job.state in (RUNNING, "failing"):
+    if job.state in (RUNNING, "failing") and job.set is None:
         with suppress(ConfigurationError):  # this machine may lack the time zone
             return Timetable(job.schedule.when, job.schedule.tz).after(now) or job.schedule.next
     return job.schedule.next

@@ -9,6 +9,7 @@ from difflib import get_close_matches
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from coord._consensus.wire.job_items import ANNOUNCED, SLOTS, item_of, set_of
 from coord._consensus.wire.job_pause import Pause, is_pause_path, last_pauses, read_pause
 from coord._consensus.wire.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
 from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, JobSummary
@@ -18,6 +19,14 @@ from coord._consensus.wire.schedule_summary import (
     declared_in,
     read_schedule,
     summarize_schedules,
+)
+from coord._consensus.wire.set_summary import (
+    Overview,
+    SetSummary,
+    fold,
+    summarize_set,
+    summarize_sets,
+    without_parts,
 )
 from coord._consensus.wire.timetable import SCHEDULES, SERVING, serving_owner
 from coord._features.calls.config_writes import Entry
@@ -48,6 +57,14 @@ class JobRuns(NamedTuple):
     def last(self) -> StoredRun | None:
         return latest_run([record.run for record in self.records]) if self.records else None
 
+    def attempts(self) -> list[Attempt]:
+        """Return the attempts, the newest first."""
+        states = self.states()
+        return [
+            attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
+            for attempt in ordered_attempts(self.records)
+        ]
+
     def states(self) -> dict[str, str]:
         """Return the state of each record's latest attempt, by period key."""
         runs = [record.run for record in self.records]
@@ -58,6 +75,7 @@ class JobRuns(NamedTuple):
 @dataclass(slots=True)
 class JobStatus:
     #: "paused", "running", "failing", "overdue", "scheduled" or "idle": the first that applies.
+    #: A set or an item can also be "waiting", and is failing or overdue even while it is running.
     state: str = "idle"
     schedule: ScheduleSummary | None = None
     #: The result of `job_state`.
@@ -68,25 +86,30 @@ class JobStatus:
     workers: list[str] = field(default_factory=list)
     #: The newest first.
     attempts: list[Attempt] = field(default_factory=list)
+    #: Only for a schedule set. Its attempts belong to its items.
+    set: SetSummary | None = None
 
 
 def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) -> dict[str, JobStatus]:
     """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision.
 
-    Unless `whole` is set, the attempts come from `JobStore.recent_records`.
+    Unless `whole` is set, the attempts come from `JobStore.recent_records`. A set is listed without its items.
     """
-    jobs: dict[str, JobStatus] = defaultdict(JobStatus)
-    for name, runs in runs_of(store, only, whole=whole).items():
-        job = jobs[name]
-        states = runs.states()
-        job.summary = job_state(name, runs.last(), runs.holder, store.now())
-        job.attempts = [
-            attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
-            for attempt in ordered_attempts(runs.records)
-        ]
-    pauses = pauses_of(store, only)
-    schedules = schedules_of(store, only, [job.summary for job in jobs.values()])
-    return with_states(jobs, pauses, schedules, store.items(SERVING), store.now())
+    runs = runs_of(store, only, whole=whole)
+    overview = overview_of(store, only, runs)
+    serving = list(store.items(SERVING))
+    now = store.now()
+    announced = {one for _, value in serving for one in declared_in(value) if one.endswith(ANNOUNCED)}
+    sets = dict(overview.sets)
+    for name in (one.removesuffix(ANNOUNCED) for one in announced):
+        if name not in sets and only in (None, name):
+            sets[name] = summarize_set(name, [], {}, {}, now)
+    jobs = {
+        job.name: JobStatus(summary=job, attempts=[] if job.name in sets else runs[job.name].attempts())
+        for job in overview.jobs
+    }
+    pauses = without_parts(pauses_of(store, only))  # unlike `overview_of`, this raises if they cannot be read
+    return with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
 
 
 def with_states(
@@ -95,6 +118,7 @@ def with_states(
     schedules: Iterable[ScheduleSummary],
     serving: Iterable[tuple[str, object]],
     now: float,
+    sets: Iterable[SetSummary] = (),
 ) -> dict[str, JobStatus]:
     """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
     jobs = defaultdict(JobStatus, known)
@@ -102,6 +126,8 @@ def with_states(
         jobs[pause.name].pause = pause
     for schedule in schedules:
         jobs[schedule.name].schedule = schedule
+    for summary in sets:
+        jobs[summary.name].set = summary
     workers = _workers_in(serving)
     for name, job in jobs.items():
         job.workers = workers.get(name, [])
@@ -111,12 +137,33 @@ def with_states(
 
 def find_job(store: JobStore, name: str, *, whole: bool = False) -> JobStatus:
     """Return the status of one job. Raises CoordError with similar names if the job is unknown."""
+    if item_of(name):
+        return _find_item(store, name)
     if (job := list_jobs(store, name, whole=whole).get(name)) is not None:
         return job
     names = list(list_jobs(store))
     similar = [*dict.fromkeys([*get_close_matches(name, names), *(other for other in names if name in other)])][:5]
     advice = f"Similar names: {', '.join(similar)}." if similar else "`coord job ls` lists the jobs."
     raise CoordError(f"There is no job {name!r} with a schedule or a recorded run. {advice}")
+
+
+def _find_item(store: JobStore, name: str) -> JobStatus:
+    parent = find_job(store, set_of(name))
+    if parent.set is None:
+        raise CoordError(f"Job {set_of(name)!r} is not a schedule set, so it has no items. Omit --item.")
+    if (item := parent.set.items.get(name)) is None:
+        raise CoordError(f"Schedule set {set_of(name)!r} has no item {item_of(name)!r}.")
+    now = store.now()
+    (schedule,) = summarize_schedules([item.schedule], filter(None, [item.run]), now)
+    schedule = schedule._replace(overdue=max(0.0, now - item.deadline))
+    pause = parent.pause if parent.state == PAUSED else next(iter(pauses_of(store, name)), None)
+    runs = runs_of(store, name).get(name)
+    return JobStatus(item.state, schedule, item.run, pause, parent.workers, runs.attempts() if runs else [])
+
+
+def _is_selected(name: str, only: str | None) -> bool:
+    """Return whether the job `name` is `only`, or is an item of that set. None selects all jobs."""
+    return only in (None, name) or only == set_of(name)
 
 
 def entries_of(store: JobStore, prefix: str, name: str) -> list[Entry]:
@@ -135,7 +182,7 @@ def records_of(store: JobStore, only: str | None, *, whole: bool = False) -> dic
     prefix = RECORDS if only is None else f"{RECORDS}{only}/"
     for entry in store.entries(prefix) if whole else store.recent_records(prefix):
         run = read_run(entry.key, entry.value, entry.revision, entry.created, entry.version)
-        if run is not None and only in (None, run.summary.name):
+        if run is not None and _is_selected(run.summary.name, only):
             records[run.summary.name].append(Record(run, entry.key, entry.value))
     return dict(records)
 
@@ -145,7 +192,7 @@ def runs_of(
 ) -> dict[str, JobRuns]:
     """Return the records and the lock's holder of all jobs, or of the job `only`, by job name."""
     records = records_of(store, only, whole=whole)
-    holders = store.holders() if only is None else {only: holder} if (holder := store.holder(only)) else {}
+    holders = _holders_of(store, only, records)
     jobs = {name: JobRuns(records.get(name, []), holders.get(name)) for name in records | holders}
     for name, runs in list(jobs.items()) if rereads and records else ():
         runs.records[:] = [_settled(store, record, runs.holder) for record in runs.records]
@@ -154,6 +201,14 @@ def runs_of(
             del jobs[name]
             jobs |= runs_of(store, name, rereads - 1, whole=whole)
     return jobs
+
+
+def _holders_of(store: JobStore, only: str | None, recorded: Iterable[str]) -> dict[str, JobHolder]:
+    if only is None:
+        return store.holders()
+    if any(name != only for name in recorded):  # the items of a set
+        return {name: holder for name, holder in store.holders(only).items() if set_of(name) == only}
+    return {only: holder} if (holder := store.holder(only)) else {}
 
 
 def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Record:
@@ -168,19 +223,24 @@ def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Recor
 def pauses_of(store: JobStore, name: str | None) -> list[Pause]:
     items, host = store.items(RETRY_DELAYS if name is None else f"{RETRY_DELAYS}{name}/!/"), store.host
     pauses = last_pauses(read_pause(path, value, host) for path, value in items)
-    return [pause for pause in pauses.values() if name in (None, pause.name)]
+    return [pause for pause in pauses.values() if _is_selected(pause.name, name)]
 
 
-def schedules_of(store: JobStore, name: str | None, jobs: Iterable[JobSummary | None]) -> list[ScheduleSummary]:
-    """Return the current schedule of the job `name`, or of all jobs. `jobs` are the results of `job_state`."""
+def overview_of(store: JobStore, name: str | None, runs: dict[str, JobRuns]) -> Overview:
+    """Read the schedule and the pause of the job or set `name`, or of all jobs. `runs` is the result of `runs_of`."""
     items = store.items(SCHEDULES if name is None else f"{SCHEDULES}{name}/")
-    stored = [one for item in items if (one := read_schedule(*item)) is not None and name in (None, one.name)]
+    stored = [one for item in items if (one := read_schedule(*item)) is not None and _is_selected(one.name, name)]
     try:
         pauses, serving = pauses_of(store, name), [value for _, value in store.items(SERVING)]
     except store.errors as error:  # a permission that earlier releases did not need
         store.warn(f"Paused and replaced schedules may be shown as overdue: {error}")
         pauses, serving = [], []
-    return summarize_schedules(stored, filter(None, jobs), store.now(), pauses, serving)
+    if name is not None and any(one.name != name for one in stored):
+        runs = runs | {name + SLOTS: JobRuns([], store.holders(name + SLOTS).get(name + SLOTS))}
+    now = store.now()
+    jobs = [job for one, its in runs.items() if (job := job_state(one, its.last(), its.holder, now))]
+    schedules = summarize_schedules(without_parts(stored), jobs, now, pauses, serving)
+    return fold(jobs, schedules, pauses, summarize_sets(stored, jobs, pauses, now), now)
 
 
 def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
@@ -204,6 +264,9 @@ def _state(job: JobStatus, now: float) -> str:
     last = job.summary and job.summary.state
     if job.pause is not None and job.pause.is_active(now):
         return PAUSED
+    if job.set is not None:
+        states = (state for state in ("failing", "overdue", RUNNING, "waiting") if job.set.counts[state])
+        return next(states, "scheduled" if job.set.items else "idle")
     if last in (RUNNING, FAILED, INTERRUPTED):
         return RUNNING if last == RUNNING else "failing"
     if job.schedule is None:

@@ -22,7 +22,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.machine.values import encode_value
-from coord._consensus.wire.job_items import SLOTS
+from coord._consensus.wire.job_items import SLOTS, SLOTS_LABEL
 from coord._consensus.wire.job_summary import key_lock, summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
@@ -294,7 +294,7 @@ class JobSettings:
     def new_slot(self, priority: int) -> Lock:
         name = f"{LOCK}{self.name}{SLOTS}"
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
-        return new(name, permits=self._slots, metric_label=f"once-slot:{self.name}")
+        return new(name, permits=self._slots, metric_label=f"{SLOTS_LABEL}{self.name}")
 
     def _new_locks(self, period: Period, priority: int) -> list[Lock]:
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)

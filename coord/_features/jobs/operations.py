@@ -8,13 +8,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
+from coord._consensus.wire.job_items import COMPLETED, ITEM, item_of, timetable_path
 from coord._consensus.wire.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
 from coord._consensus.wire.job_state import JobHolder, read_run
 from coord._consensus.wire.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
 from coord._consensus.wire.timetable import SCHEDULES
 from coord._consensus.wire.version import active
 from coord._features.jobs.attempts import attempts_in
-from coord._features.jobs.listing import Record, entries_of, find_job, records_of
+from coord._features.jobs.listing import JobStatus, Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
 from coord._features.jobs.rules import Failure, Put
@@ -89,6 +90,15 @@ def resume(store: JobStore, name: str, by: str) -> bool:
     return paused.is_active(now)
 
 
+def refuse_set(job: JobStatus, command: str) -> None:
+    """Raise CoordError if `job` is a schedule set, because `command` applies to one item."""
+    if job.set is not None:
+        raise CoordError(
+            f"Cannot {command} {job.set.name!r}, because it is a schedule set. Nothing was changed. Select an item "
+            f"with `coord job {command} NAME --item ITEM`."
+        )
+
+
 def cancel(store: JobStore, name: str, by: str, key: str | None = None) -> Cancelled:
     """Record the running attempt as failed, and revoke its hold. Raises CoordError unless exactly one run matches."""
     lock, holder, record = _find_run(store, name, None if key is None else check_key(key))
@@ -110,7 +120,7 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
     store.read(NEWEST + name, True)  # this member may not have seen the start of the run yet
     records = _history(store, name)
     if (holder := store.holder(name)) is None:
-        find_job(store, name)
+        refuse_set(find_job(store, name), "cancel")
         raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
     if not holder.keys:
         record = records[-1] if records and records[-1].run.belongs_to(holder) else None
@@ -134,6 +144,8 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
 
 def remove(store: JobStore, name: str) -> None:
     """Delete all keys of a job. Raises CoordError if the job is running, or if a live worker serves it."""
+    if item_of(name):
+        return _remove_item(store, name)
     # The keys are read before the checks. If a run or a worker starts later, its write makes a delete fail.
     newest = store.read(NEWEST + name, True)[1]
     entries = [entry for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS) for entry in entries_of(store, prefix, name)]
@@ -142,16 +154,34 @@ def remove(store: JobStore, name: str) -> None:
         raise CoordError(
             f"Job {name!r} was not removed, because these workers still declare it: {', '.join(job.workers[:5])}. "
             "Remove the schedule from the code and deploy first. To stop the job until then, pause it."
+            + (" To remove one item, pass --item." if job.set else "")
         )
-    if job.summary is not None and job.summary.state == RUNNING:
+    if (job.summary and job.summary.state == RUNNING) or (job.set and job.set.counts[RUNNING]):
         raise CoordError(f"Job {name!r} was not removed, because it is running. Wait for the run, or cancel it.")
     if evidence := _older_workers(store, name):
         store.warn(f"A worker of coord 0.2.0 may still declare {name!r}, and would create it again. {evidence}")
+    if job.set is not None:
+        # The timetables go last, so that the set remains known if the removal has to be repeated.
+        for prefix in (COMPLETED, NEWEST, RECORDS, RETRY_DELAYS, SCHEDULES):
+            entries += store.entries(prefix + name + ITEM)
     if newest:
         _delete(store, name, NEWEST + name, newest)
     # The records and the pause go last, so that the job remains known if the removal has to be repeated.
-    for entry in sorted(entries, key=lambda entry: is_pause_path(entry.key)):
+    for entry in sorted(entries, key=lambda entry: is_pause_path(entry.key) and ITEM not in entry.key):
         _delete(store, name, entry.key, entry.revision)
+
+
+def _remove_item(store: JobStore, name: str) -> None:
+    """Delete an item key by key, because a command cannot send a transaction with deletes to a member of 0.5.0."""
+    if not any(store.read(path, True)[1] for path in (timetable_path(name), NEWEST + name, COMPLETED + name)):
+        find_job(store, name)
+    # Every write of a run requires the timetable, so no key is added after this.
+    store.delete(timetable_path(name))
+    for prefix in (RETRY_DELAYS, RECORDS):
+        for entry in entries_of(store, prefix, name):
+            _delete(store, name, entry.key, entry.revision)
+    store.delete(COMPLETED + name)
+    store.delete(NEWEST + name)
 
 
 def _delete(store: JobStore, name: str, path: str, revision: int) -> None:

@@ -83,8 +83,8 @@ class JobStore(Protocol):
     def holder(self, name: str) -> JobHolder | None:
         """Return the holder of the lock of the job `name`."""
 
-    def holders(self) -> dict[str, JobHolder]:
-        """Return the holders of the locks of all jobs, by job name."""
+    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
+        """Return the holders of the locks of all jobs whose name starts with `prefix`, by job name."""
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         """Revoke a hold of the lock of the job `name`. Return whether the hold existed."""

@@ -128,11 +128,9 @@ class ProblemMonitor:
 def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:
     """Return the result of `list_jobs` from the indexes of the metrics, without attempts and with only some workers."""
     index = copy.schedule_index
-    summaries = job_summaries(copy, now)
+    summaries, schedules, pauses, sets = index.overview(job_summaries(copy, now), now)
     jobs = {summary.name: JobStatus(summary=summary) for summary in summaries}
-    return with_states(
-        jobs, last_pauses(index.pauses()).values(), index.summaries(summaries, now), index.serving(), now
-    )
+    return with_states(jobs, last_pauses(pauses).values(), schedules, index.serving(), now, sets.values())
 
 
 def _level(problem: Problem) -> int:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from coord._consensus.wire.job_items import SLOTS, item_of
+from coord._consensus.wire.set_summary import SetSummary
 from coord._consensus.wire.shard_layout import PLANNER
 from coord._features.dashboard.job_rows import first_line, last_error, state_of
 from coord._features.jobs.listing import LATE_SECONDS, JobStatus
@@ -51,6 +53,8 @@ def _of_vacancies(report: Mapping[str, Any]) -> Iterator[Problem]:
 
 
 def _of_lock(lock: Mapping[str, Any]) -> Problem | None:
+    if lock["name"].endswith(SLOTS):
+        return None  # waiting for a slot is normal, and a set reports its own delays
     waiter = max(lock["queue"], key=lambda waiter: waiter["waited"], default=None)
     timeouts = lock.get("timeouts")
     holders = ", ".join(holder["owner"] for holder in lock["holders"][:3]) or "a lock-delay"
@@ -110,6 +114,8 @@ def _of_job(name: str, job: JobStatus) -> Problem | None:
     if state == PAUSED and job.pause is not None:
         text = f"Paused by {job.pause.by}" + (f": {job.pause.reason}" if job.pause.reason else ".")
         return Problem(PAUSED, name, text, "`coord job resume` ends the pause.", NOTICE)
+    if job.set is not None and job.set.troubled and state != "unserved":
+        return _of_set(job.set, is_served=bool(job.workers))
     # A job still counts as failing during its retry.
     if run is not None and (state == "failing" or (state == RUNNING and run.failures)):
         count = f"The last {run.failures} attempts failed" if run.failures > 1 else "The last attempt failed"
@@ -125,6 +131,19 @@ def _of_job(name: str, job: JobStatus) -> Problem | None:
     if state == "overdue":
         return Problem(state, name, f"It is {duration_text(overdue)} late.", "Check the logs of its workers.")
     return None
+
+
+def _of_set(summary: SetSummary, *, is_served: bool) -> Problem:
+    counts = summary.counts
+    worst = summary.troubled[0]
+    amounts = " and ".join(f"{counts[state]} {state}" for state in ("failing", "overdue") if counts[state])
+    text = "" if is_served else "No live worker serves it. "
+    text += f"Items: {amounts} of {counts['items']}, including {item_of(worst.schedule.name)!r}"
+    text += f": {first_line(worst.run.error)}" if worst.run and worst.run.error else "."
+    remedy = "`coord job show` lists the items."
+    if counts["overdue"]:
+        remedy += " If runs hang, use `coord job cancel`. If they wait too long for a slot, raise `max_running`."
+    return Problem(worst.state, summary.name, text, remedy)
 
 
 def duration_text(seconds: float) -> str:

@@ -1,0 +1,68 @@
+"""The folding of a schedule set into one job, and its problem."""
+
+import math
+
+import pytest
+
+from coord._consensus.wire.job_items import SLOTS, item_job
+from coord._consensus.wire.job_pause import Pause
+from coord._consensus.wire.job_summary import JobSummary
+from coord._consensus.wire.schedule_summary import StoredSchedule
+from coord._consensus.wire.set_summary import TROUBLED_MAX, fold, summarize_sets
+from coord._features.jobs.listing import with_states
+from coord._features.problems.work import work_problems
+
+DUE = 10_000
+A = item_job("s", "a")
+
+
+def item(name=A, period=3600, grace=math.inf):
+    return StoredSchedule(name, 3600, "UTC", DUE, 0, DUE + period, grace=grace)
+
+
+def run(name, after, state="running", failures=0):
+    return JobSummary(name, 0, failures, "k", state, 1, "w", DUE + after, None, "")
+
+
+def problems(sets, now, serving=(("coord/serving/w", ["s/set"]),)):
+    jobs = with_states({}, [], fold([], [], [], sets, now).schedules, serving, now, sets.values())
+    return [problem.kind for problem in work_problems({"locks": [{"name": "once:s" + SLOTS}]}, jobs, [])]
+
+
+@pytest.mark.parametrize(
+    ("stored", "jobs", "pauses", "after", "state"),
+    [
+        (item(), [], [], -1, "scheduled"),
+        (item(), [], [], 29, "waiting"),
+        (item(), [], [], 31, "overdue"),
+        (item(), [run("s" + SLOTS, 2900)], [], 3000, "waiting"),
+        (item(), [run("s" + SLOTS, 0)], [], 601, "overdue"),
+        (item(), [run("s" + SLOTS, 3600)], [], 3601, "overdue"),
+        (item(period=math.inf, grace=60), [run("s" + SLOTS, 60)], [], 61, "overdue"),
+        (item(), [run(A, 3000)], [], 4000, "running"),
+        (item(), [run(A, 0, "failed", 1)], [], 1, "failing"),
+        (item(), [run(A, 0, "failed", 1)], [Pause(A, "", "", 0, None, None)], 9000, "paused"),
+        (item(), [], [Pause("s", "", "", 0, None, None)], 9000, "paused"),
+        (item(), [], [Pause("s", "", "", 0, None, DUE + 8990, "me")], 9000, "waiting"),
+    ],
+)
+def test_the_state_of_an_item(stored, jobs, pauses, after, state):
+    now = DUE + after
+    sets = summarize_sets([stored], jobs, pauses, now)
+    is_bad = state in ("failing", "overdue")
+    assert sets["s"].items[A].state == state
+    assert bool(sets["s"].schedule(now).overdue) == is_bad
+    assert problems(sets, now) == ([state] if is_bad else [])
+    assert summarize_sets([stored], jobs, pauses, min(sets["s"].valid_until - 0.5, 1e9)) == sets
+
+
+def test_many_items_are_one_problem():
+    sets = summarize_sets([item(item_job("s", str(n))) for n in range(50)], [], [], DUE + 99)
+    assert len(sets["s"].troubled) == TROUBLED_MAX
+    assert problems(sets, DUE + 99) == ["overdue"]
+    assert problems(sets, DUE + 99, serving=()) == ["unserved"]
+
+
+def test_the_run_of_a_removed_item_leaves_no_entry():
+    jobs = [run(A, 0), run("s" + SLOTS, 0)]
+    assert not any(fold(jobs, [], [], summarize_sets([], jobs, [], DUE), DUE))

@@ -203,6 +203,7 @@ def test_a_run_that_waits_beyond_its_grace_is_reported(single, caplog):
     single.run_until(NOON + 9)
     assert len(single.runs) == len(items.items()) == 1
     assert "its grace period has passed" in logged(caplog)
+    assert [value["grace"] for _, value in single.group.leader().config.items("coord/schedule/")] == [2]
 
 
 def test_a_pause_of_the_set_also_stops_the_waiting_runs(single, caplog):

@@ -41,7 +41,8 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
     retries = {name: f"in {math.ceil(at - now)} s" for name, job in jobs.items() if (at := retry_time(job, now))}
     for name, job in jobs.items():
         last = next(([_result(one), zoned_time(one.began), _took(one)] for one in job.attempts), ["-"] * 3)
-        schedule = ["-", "-"] if job.schedule is None else [_next_due(job), str(len(job.workers))]
+        workers = str(len(job.workers)) if job.schedule or job.set else "-"
+        schedule = [_next_due(job) if job.schedule else "-", workers]
         rows.append([name, job.state, *last, *schedule, *([retries.get(name, "-")] if retries else [])])
     header = "NAME", "STATE", "RESULT", "STARTED", "TOOK", "NEXT", "WORKERS", *(["RETRY"] if retries else [])
     if any(job.set for job in jobs.values()):

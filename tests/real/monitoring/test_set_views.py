@@ -91,6 +91,12 @@ def test_a_run_waits_for_a_slot(here, reports, workdir):
     output("job", "cancel", "reports", "--item", "slow", *at)
 
 
+def test_an_empty_set_lists_its_workers(here, workdir):
+    here.schedule_set("empty")(lambda item: None)
+    until(lambda: parsed("job", "ls", "-d", workdir))
+    assert output("job", "ls", "-d", workdir).split()[-3:] == ["1", "0", "items"]
+
+
 def test_metrics_and_the_report_name_only_the_set(here, reports, registry):
     def lines(start):
         return [line for line in generate_latest(registry).decode().splitlines() if line.startswith(start)]

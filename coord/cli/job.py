@@ -177,4 +177,7 @@ def _cancel(store: JobStore, args: argparse.Namespace) -> int:
 
 def _remove(store: JobStore, args: argparse.Namespace) -> int:
     operations.remove(store, args.name)
-    return _report(args, {"name": args.name}, f"{job_output.title(args.name)} was removed.")
+    lines = [f"{job_output.title(args.name)} was removed."]
+    if args.item is not None and (holder := store.holder(args.name)):
+        lines.append(f"Its run in {holder.owner} continues and keeps its slot, but is no longer listed.")
+    return _report(args, {"name": args.name}, *lines)

@@ -97,6 +97,14 @@ def test_an_empty_set_lists_its_workers(here, workdir):
     assert output("job", "ls", "-d", workdir).split()[-3:] == ["1", "0", "items"]
 
 
+def test_removing_a_running_item_reports_its_run(here, reports, workdir):
+    at = "reports", "-d", workdir, "--item"
+    reports.set("slow", PAST)
+    until(lambda: any("slow" in key for key in here.config.keys("coord/once/")))
+    assert "keeps its slot" in output("job", "remove", *at, "slow")
+    assert "keeps its slot" not in output("job", "remove", *at, "good")
+
+
 def test_metrics_and_the_report_name_only_the_set(here, reports, registry):
     def lines(start):
         return [line for line in generate_latest(registry).decode().splitlines() if line.startswith(start)]

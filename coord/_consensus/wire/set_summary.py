@@ -92,9 +92,16 @@ def summarize_sets(
 ) -> dict[str, SetSummary]:
     """Return a summary of each set that has items. In `jobs`, a set's slots run since their latest grant."""
     by_set = defaultdict(list)
+    ordinary = []
     for schedule in stored:
         if ITEM in schedule.name:
             by_set[set_of(schedule.name)].append(schedule)
+        else:
+            ordinary.append(schedule)
+    for schedule in ordinary:
+        # After a rollback, leftover items must not hide the schedule that has taken over their set's name.
+        if all(item.renewed < schedule.renewed for item in by_set.get(schedule.name, ())):
+            by_set.pop(schedule.name, None)
     runs = {job.name: job for job in jobs}
     paused = last_pauses(pauses)
     return {name: summarize_set(name, schedules, runs, paused, now) for name, schedules in by_set.items()}

@@ -9,6 +9,7 @@ import pytest
 import coord
 from coord._consensus.wire.job_items import ITEM
 from coord._features.calls.caller import caller_of
+from coord._features.jobs.listing import find_job
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
 from coord._features.jobs.timer import TIMER
@@ -360,3 +361,12 @@ def test_an_item_with_an_unknown_zone_hides_no_other(single):
     single.run_until(NOON + 3)
     assert list(items.items()) == ["a", "b"]
     assert [run.name for run in single.runs] == ["b"]
+
+
+def test_leftover_items_do_not_hide_a_schedule_with_the_name_of_their_set(single):
+    declare(single).set("a", HOUR)
+    single.restart()
+    single.declare(2, name="set", work=fail)
+    single.group.run(4)
+    job = find_job(store.CoordinatorStore(caller_of(single[single.names[0]])), "set")
+    assert (job.schedule.when, job.state) == (2, "failing")

@@ -82,6 +82,12 @@ class ReplicaStatus:
         is_new = now < self._freshness.started_at + max(FIRST_COPY_SECONDS, replica.options.election_timeout[1])
         return is_new or bool(self._refusals.reason or self._refusals.from_other_groups) or not self.lacks_majority()
 
+    def is_rejoining(self, now: float) -> bool:
+        """Return whether this member has just restarted, and has yet to learn what it missed."""
+        freshness = self._freshness
+        is_new = now < freshness.started_at + FIRST_COPY_SECONDS
+        return is_new and freshness.recovered_data and freshness.fresh_at == -math.inf and not self._replica.core.lone
+
     def lacks_majority(self) -> bool:
         """Return whether this member has no leader and has not heard from a majority within an election timeout."""
         if self.has_leader():

@@ -75,6 +75,10 @@ class Storage(Protocol):
         """Make the queued writes durable, inline or on the sync thread. Called at the end of each loop iteration."""
         ...
 
+    def record_commit(self, index: int, term: int) -> None:
+        """Store soon, without a sync, that the entry at `index` with `term` is committed. Never blocks."""
+        ...
+
     def durable(self) -> int:
         """Return the highest `Persist.seq` known to be on disk. All earlier writes are on disk too.
 

@@ -46,7 +46,7 @@ PLAIN_FORMAT = 1
 CRC32 = 1
 
 #: Record kinds. PERSIST stores a write from the Raft core. CHECKPOINT starts every segment and repeats the hard state
-#: and the last index and term, so that older segments can be dropped. MARK only carries `durable`. ACCEPTOR stores the
+#: and the last index and term, so that older segments can be dropped. MARK has only the header. ACCEPTOR stores the
 #: promises and values of registers.
 PERSIST, CHECKPOINT, MARK, ACCEPTOR = 1, 2, 3, 4
 KIND_NAMES = {PERSIST: "persist", CHECKPOINT: "checkpoint", MARK: "mark", ACCEPTOR: "acceptor"}

@@ -29,6 +29,10 @@ class StreamEnd:
         """Index and term of the last entry."""
         return self.last_index, self._runs[-1][1]
 
+    def term_at(self, index: int) -> int | None:
+        """Return the term of the entry at `index`, or None if the stream does not have it."""
+        return next((term for before, term in reversed(self._runs) if before < index <= self.last_index), None)
+
     def reset(self, position: tuple[int, int]) -> None:
         self.last_index = position[0]
         self._runs = [position]

@@ -41,6 +41,9 @@ class VolatileStorage:
         self._stream.follow(persist)
         self._durable = persist.seq
 
+    def record_commit(self, index: int, term: int) -> None:
+        pass
+
     def write_acceptor(self, number: int, data: bytes) -> None:
         self.acceptor_durable = number
 

@@ -49,6 +49,7 @@ from coord._member.clients.connections import AttachedClient, Connections
 from coord._member.clients.notices import Notices
 from coord._member.clients.register_calls import RegisterCalls, is_allowed, readable_by
 from coord._member.leader_history import LeaderHistory
+from coord._member.local_copy import FIRST_COPY_SECONDS
 from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
 from coord._member.registers import Registers
 from coord._member.report import Report
@@ -239,7 +240,10 @@ class QueryService:
             self._answer(pending, DENIED, denied)
             return
         is_plain_read = query.name.removeprefix(TRACKED) in _READS and query.number <= PINGS and not query.linearizable
-        if is_plain_read and self._status.is_loading(self._replica.now):
+        now = self._replica.now
+        # A new worker may read its settings only once. A worker that has a session must not stall in a takeover.
+        may_wait = not pending.client.session and query.timeout_ms / 1000 > 2 * FIRST_COPY_SECONDS
+        if is_plain_read and (self._status.is_loading(now) or (may_wait and self._status.is_rejoining(now))):
             self._held[pending] = None
             return
         answer = _ANSWERS.get(query.name)

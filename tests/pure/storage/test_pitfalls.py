@@ -324,6 +324,15 @@ def test_pitfall_43_a_commit_index_ahead_of_the_log_commits_nothing_that_comes_a
     assert open_storage(power_cut(survivor)).recover().commit == 1
 
 
+@pytest.mark.parametrize(("index", "term", "recovered"), [(2, 1, 2), (2, 2, 1), (3, 1, 1)])
+def test_pitfall_43_a_mark_commits_only_an_entry_that_the_log_has(index: int, term: int, recovered: int) -> None:
+    disk, storage = fresh_storage()
+    put(storage, Persist(1, batches=[batch(1, 1, count=2)], commit=1))
+    storage.record_commit(index, term)
+    storage.close()
+    assert open_storage(power_cut(disk)).recover().commit == recovered
+
+
 def test_pitfall_43_the_commit_index_comes_back_over_rolls_and_restarts() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 12):

@@ -1,0 +1,52 @@
+"""A host that restarts serves no outdated setting, as far as it can know."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from coord._consensus.storage.wal import WriteAheadLog
+from coord._features.coordinator import backend_of
+from coord._member.replica import member_of
+from support.waiting import MAX_WAIT, until
+
+
+@pytest.fixture
+def host(opened, directory):
+    peers = {name: f"ipc://{directory}/{name}.sock" for name in "abc"}
+    return lambda name: opened(name, data_dir=directory / name, bind=peers[name], peers=peers, mode="thread")
+
+
+def replica_of(here):
+    return member_of(backend_of(here)._host.running._caller.loop)
+
+
+def test_a_host_that_restarts_alone_keeps_the_last_write(host, monkeypatch):
+    a, b, c = map(host, "abc")
+    a.config["flag"] = "old"
+    revision = a.config.put("flag", "new")
+    until(lambda: replica_of(a).storage._log._end.commit >= revision)
+    # As in a crash, the stop adds nothing to the log.
+    with monkeypatch.context() as patch:
+        patch.setattr(replica_of(a).storage, "write", lambda persist: None)
+        patch.setattr(WriteAheadLog, "close", WriteAheadLog.release)
+        for here in a, b, c:
+            here.stop(0.5)
+    assert host("a").config["flag"] == "new"
+
+
+def test_the_first_read_waits_until_the_member_has_caught_up(host, monkeypatch):
+    a, b, c = map(host, "abc")
+    c.config["flag"] = "old"
+    c.stop()
+    a.config["flag"] = "new"
+    a.stop()
+    b.stop(0.5)
+    monkeypatch.setattr("coord._member.status.FIRST_COPY_SECONDS", MAX_WAIT)
+    c.start()
+    with ThreadPoolExecutor() as pool:
+        read = pool.submit(c.config.get, "flag")
+        until(lambda: read.done() or replica_of(c).service.queries._held)
+        a.start()
+        assert read.result(MAX_WAIT) == "new"

@@ -88,7 +88,7 @@ def _check_server(database: Database) -> Iterator[Finding]:
     yield warn_unless(
         "connections",
         limit - used >= _FREE_CONNECTIONS * limit,
-        f"{used} of {limit} connections are in use",
+        f"{used} of {limit} connections are in use; a pooler's own limit is not checked",
         "Each process keeps one connection, and old and new processes overlap during a deployment.",
         "Raise max_connections, or use a connection pooler.",
     )

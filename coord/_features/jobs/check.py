@@ -243,7 +243,7 @@ class ScheduleCheck:
             if has_missed and self._timer.is_unreported((set_of(schedule.name), "missed")):
                 _log.warning(
                     "Item %r of set %r missed its run before %s, and other items may have missed theirs. Unless "
-                    "the workers were down, raise max_running or shorten the runs.",
+                    "the workers or their group were down, raise max_running or shorten the runs.",
                     item_of(schedule.name),
                     set_of(schedule.name),
                     run.key,

@@ -391,7 +391,7 @@ class JobInvocation:
                 return
             except transient as problem:
                 _log.warning(
-                    "Job %r finished for period %r, but does not count as done until that is recorded. Retrying: %s",
+                    "Job %r has ended for period %r, but its result does not count until it is recorded. Retrying: %s",
                     self._period.name,
                     self.key,
                     problem,

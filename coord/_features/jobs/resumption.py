@@ -180,9 +180,9 @@ class RunHolds:
             if holds is self._latest and self.state is HoldState.REGAINING:
                 self._store.holds = holds
                 _log.warning(
-                    "Job %r has its lock again, and its run for period %r counts, even if the function stopped early "
-                    "because of a flag of its own. Give such a function a `hold` parameter and check that hold, so "
-                    "that an interrupted run is repeated.",
+                    "Job %r has its lock again, and the result of its run for period %r counts. A return counts as a "
+                    "success, even if the function stopped early because of a flag of its own. Give such a function a "
+                    "`hold` parameter and check that hold, so that an interrupted run is repeated.",
                     period.name,
                     period.key,
                 )

@@ -41,8 +41,9 @@ COMMANDS = {
     "starved": "the write latency of a group whose leader runs in a CPU-bound application",
     "hostile": "a group with keys under ten attacks",
     "scale": "a million keys",
+    "drill": "three hosts with one hidden fault, for an operator to find and repair",
 }
-_CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile", "scale")
+_CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile", "scale", "drill")
 #: Commands whose module has another name.
 _MODULES = {
     **{name: f"campaigns.{name}" for name in _CAMPAIGNS},

@@ -1,0 +1,34 @@
+"""The first process in a round's namespaces. When it exits, the kernel removes the hosts and their processes."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import time
+from pathlib import Path
+
+from campaigns.drill.hosts import create_hosts
+from campaigns.drill.injections import choose
+from campaigns.faults.network import Namespaces
+from k8s.isolation import protect_machine
+
+
+def main(directory: str, number: str, seed: str, minutes: str) -> None:
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit("The round has reached its time limit."))
+    signal.setitimer(signal.ITIMER_REAL, float(minutes) * 60)
+    protect_machine(Path(directory))
+    network = Namespaces("123")
+    hosts = create_hosts(network)
+    fault, index = choose(int(number), int(seed))
+    fault(hosts[index])
+    state = {"number": int(number), "seed": int(seed), "hosts": [vars(host) for host in hosts]}
+    Path(directory, "round.json").write_text(json.dumps(state))
+    print("ready", flush=True)
+    while not Path(directory, "revealed").exists():
+        time.sleep(0.5)
+    time.sleep(2)  # lets the operator's command exit
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

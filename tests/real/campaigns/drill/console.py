@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 from pathlib import Path
 
@@ -38,6 +39,7 @@ def main(directory: str, *words: str) -> int:
         fault, index = choose(state["number"], state["seed"])
         print(f"{list(hosts)[index]}: {fault.__doc__}", flush=True)
         Path(directory, "revealed").touch()
+        os._exit(0)  # the round ends in 2 s, and a normal exit may take longer on a busy machine
     else:
         getattr(hosts[arguments.host], arguments.action)()
     return 0

@@ -233,6 +233,14 @@ class QueryService:
             if pending.client is client:
                 self._end(place, pending)
 
+    def _must_hold(self, read: _Pending) -> bool:
+        replica = self._replica
+        if not self._status.is_rejoining(replica.now):
+            return self._status.is_loading(replica.now)
+        # A new worker may read its settings only once. A worker that has a session must not stall in a takeover.
+        has_time = read.query.timeout_ms / 1000 > 2 * FIRST_COPY_SECONDS
+        return has_time and read.client.session not in replica.machine.sessions
+
     def _try(self, pending: _Pending) -> None:
         query, permissions = pending.query, pending.client.permissions
         denied = permissions.denies_query(query.name, query.arguments) if permissions is not None else ""
@@ -240,10 +248,7 @@ class QueryService:
             self._answer(pending, DENIED, denied)
             return
         is_plain_read = query.name.removeprefix(TRACKED) in _READS and query.number <= PINGS and not query.linearizable
-        now = self._replica.now
-        # A new worker may read its settings only once. A worker that has a session must not stall in a takeover.
-        may_wait = not pending.client.session and query.timeout_ms / 1000 > 2 * FIRST_COPY_SECONDS
-        if is_plain_read and (self._status.is_loading(now) or (may_wait and self._status.is_rejoining(now))):
+        if is_plain_read and self._must_hold(pending):
             self._held[pending] = None
             return
         answer = _ANSWERS.get(query.name)

@@ -105,7 +105,9 @@ def test_not_while_nothing_is_kept_anyway(monkeypatch: pytest.MonkeyPatch) -> No
 def test_not_while_clients_have_watches_to_resume(clients: dict[bytes, None]) -> None:
     given: list[float] = []
     member: Any = SimpleNamespace(
-        service=SimpleNamespace(clients=clients), snapshots=SimpleNamespace(close=given.append)
+        service=SimpleNamespace(clients=clients),
+        snapshots=SimpleNamespace(close=given.append),
+        record_commit=lambda: None,
     )
     Replica.close(member, 3.0)
     assert given == [0.0 if clients else 3.0]

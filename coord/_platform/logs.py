@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
+from functools import cache
 from types import TracebackType
 
 from coord._platform import forks
@@ -90,6 +91,8 @@ class Log:
     ) -> None:
         logger = self._logger
         if not logger.isEnabledFor(level):
+            if logger.disabled and level >= logging.WARNING:
+                _report_disabled()
             return
         file, line, function = _call_site()
         raised = None if error is None else (type(error), error, trace or error.__traceback__)
@@ -97,6 +100,16 @@ class Log:
             fields.setdefault("node", args[0])
         record = logger.makeRecord(logger.name, level, file, line, message, args, raised, function, fields)
         _writer.take(logger, record, context)
+
+
+@cache
+def _report_disabled() -> None:
+    """Warn once, through a logger that did not exist yet when the application disabled the others."""
+    if not logging.getLogger("coord.logging").disabled:
+        Log("coord.logging").warning(
+            "coord has dropped a warning, because its loggers are disabled. Pass disable_existing_loggers=False to "
+            "dictConfig or fileConfig, which Alembic's env.py also calls. To silence coord, set its logger's level."
+        )
 
 
 def _call_site() -> tuple[str, int, str]:

@@ -240,3 +240,19 @@ logs.flush(30)
 os._exit(0)
 """
     assert "last words" in script(directory, source)
+
+
+def test_loggers_that_the_applications_configuration_has_disabled_are_reported_once(directory):
+    source = """
+import logging.config, sys
+from coord._platform import logs
+
+log = logs.Log("coord.host")
+logging.config.dictConfig({"version": 1})
+logging.basicConfig(stream=sys.stdout)
+log.warning("first")
+log.warning("second")
+logs.flush(30)
+"""
+    (line,) = script(directory, source).splitlines()
+    assert "disable_existing_loggers=False" in line

@@ -28,13 +28,18 @@ ERRORS = " ".join(
         key=lambda name: (name != "CoordError", getattr(coord, name) not in coord.errors.GROUPS, name),
     )
 )
-#: The heading, introduction and names of each section of `api.md`.
+#: The heading, introduction and names of each section. A method that is listed here is omitted from its class.
 SECTIONS = [
-    ("Entry points", "", "from_env open connect Node Client Coordinator Status Keys"),
+    (
+        "Entry points",
+        "The methods of `Coordinator` for jobs, locks and other features are on [each topic's page](api.md).",
+        "from_env open connect Node Client Coordinator Status Keys",
+    ),
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
         "[jobs](../guides/jobs.md) that have their own trigger. With both, the decorated function is a `Job`.",
+        "Coordinator.schedule Coordinator.schedule_set Coordinator.once Coordinator.unschedule "
         "Job JobRun ScheduleSet ScheduleItem",
     ),
     (
@@ -42,14 +47,32 @@ SECTIONS = [
         "Guide: [config map](../guides/config-map.md).",
         "ConfigMap Transaction Entry ABSENT Watch Event",
     ),
-    ("Locks", "Guide: [locks](../guides/locks.md).", "Lock Hold FenceGuard LockInfo Holder WaiterInfo"),
-    ("Elections", "Guide: [elections](../guides/elections.md).", "Election Leadership Leader Observation"),
-    ("Shards", "Guide: [shards](../guides/shards.md).", "Shards Shard"),
-    ("Background work", "`Coordinator.wrap_work` surrounds each run, election hook and shard function.", "Work"),
+    (
+        "Locks",
+        "Guide: [locks](../guides/locks.md).",
+        "Coordinator.lock Coordinator.locked Coordinator.check_sequencer "
+        "Lock Hold FenceGuard LockInfo Holder WaiterInfo",
+    ),
+    (
+        "Elections",
+        "Guide: [elections](../guides/elections.md).",
+        "Coordinator.on_leader Coordinator.leader_only Coordinator.election Election Leadership Leader Observation",
+    ),
+    ("Shards", "Guide: [shards](../guides/shards.md).", "Coordinator.shards Shards Shard"),
+    (
+        "Background work",
+        "`Coordinator.wrap_work` surrounds each run, election hook and shard function.",
+        "Coordinator.wrap_work Work",
+    ),
     ("Exceptions", "See [errors](errors.md) for how to handle each exception.", ERRORS),
     ("Options", "See [options](options.md) for each setting's default and range.", "Options"),
     ("Sessions", "", "Session"),
-    ("Recipes", "", "Party Barrier DoubleBarrier Counter"),
+    (
+        "Recipes",
+        "",
+        "Coordinator.party Coordinator.barrier Coordinator.double_barrier Coordinator.counter "
+        "Party Barrier DoubleBarrier Counter",
+    ),
     ("Membership", "Guide: [members](../operations/members.md).", "Cluster Member LeaderChange"),
     (
         "Plugins",
@@ -67,15 +90,34 @@ SECTIONS = [
     (
         "Transactions",
         "This is an advanced feature. Guide: [transactions](../advanced/transactions.md).",
+        "Coordinator.transaction Coordinator.run_transaction "
         "DistributedTransaction Transactions TransactionStatus Participant MarkableParticipant Xid",
     ),
     (
         "Registers",
         "This is an advanced feature. Guide: [registers](../advanced/registers.md).",
+        "Coordinator.register Coordinator.registers Coordinator.decide Coordinator.decided Coordinator.forget "
         "Register RegisterEntry ThreePhaseTransaction",
     ),
 ]
-#: The same for `api-asyncio.md`.
+#: The title and sections of each topic's page.
+TOPICS = {
+    "api-coordinator.md": ("Coordinator API", ["Entry points", "Background work", "Options", "Sessions"]),
+    "api-jobs.md": ("Jobs API", ["Jobs"]),
+    "api-config.md": ("Config map API", ["The config map", "Recipes"]),
+    "api-locks.md": ("Locks API", ["Locks"]),
+    "api-elections.md": ("Elections and shards API", ["Elections", "Shards"]),
+    "api-exceptions.md": ("Exceptions API", ["Exceptions"]),
+    "api-membership.md": ("Membership API", ["Membership"]),
+    "api-plugins.md": ("Plugins API", ["Plugins"]),
+    "api-testing.md": ("Testing API", ["Testing"]),
+    "api-transactions.md": ("Transactions and registers API", ["Transactions", "Registers"]),
+}
+#: The methods that are documented with their topic.
+TOPIC_METHODS = {
+    f"coord.{name}" for _, _, listed in SECTIONS for name in listed.split() if name.startswith("Coordinator.")
+}
+#: The sections of `api-asyncio.md`.
 AIO_SECTIONS = [
     ("Entry points", "", "from_env open connect Node Coordinator"),
     ("The config map", "", "ConfigMap Transaction Watch"),
@@ -114,6 +156,7 @@ DECORATOR_TYPES = {
 }
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
+Section = tuple[str, str, str]
 
 
 @cache
@@ -233,7 +276,7 @@ def members(name: str, documented: set[object]) -> Iterator[str]:
             if not isinstance(node, Function) or node.name.startswith("_") or node.name in seen:
                 continue
             decorators = {ast.unparse(decorator) for decorator in node.decorator_list}
-            if "overload" in decorators:
+            if "overload" in decorators or f"{name}.{node.name}" in TOPIC_METHODS:
                 continue
             seen.add(node.name)
             methods.append(f"#### `{cls.__name__}.{node.name}`")
@@ -248,8 +291,21 @@ def members(name: str, documented: set[object]) -> Iterator[str]:
     yield from methods
 
 
+def topic_method(name: str) -> Iterator[str]:
+    """Yield the blocks for a method of `Coordinator`. Its last definition follows any overloads."""
+    base = next(base for base in coord.Coordinator.__mro__ if name in vars(base))
+    owner = definition(source_module(base), base.__name__)
+    method = [node for node in owner.body if getattr(node, "name", None) == name][-1]
+    yield f"### `Coordinator.{name}`"
+    yield signature(name, method, bound=True)
+    yield from markdown(ast.get_docstring(method))
+
+
 def entry(name: str, documented: dict[object, str]) -> Iterator[str]:
     """Yield the blocks for a public name."""
+    if name in TOPIC_METHODS:
+        yield from topic_method(name.rpartition(".")[2])
+        return
     yield f"### `{name}`"
     if name in CONSTANTS:
         yield CONSTANTS[name]
@@ -283,41 +339,65 @@ def entry(name: str, documented: dict[object, str]) -> Iterator[str]:
         yield from members(name, set(documented))
 
 
-def page(title: str, introduction: str, package: str, sections: list[tuple[str, str, str]]) -> str:
-    """Return the text of one page."""
+def link(package: str, name: str, file: str) -> str:
+    """Return a link to the entry for `name` in `file`."""
+    heading = name if f"{package}.{name}" in TOPIC_METHODS else f"{package}.{name}"
+    return f"[`{name.removeprefix('Coordinator.')}`]({file}#{heading.replace('.', '').lower()})"
+
+
+def contents(package: str, sections: list[Section], files: dict[str, str]) -> str:
+    """Return a table of all names. `files` has the file of each section that is on another page."""
+    rows = ["| section | names |", "|---|---|"]
+    for heading, _, listed in sections:
+        if heading in GROUPS:
+            rows.append(f"| **{GROUPS[heading]}** | |")
+        links = (link(package, name, files.get(heading, "")) for name in listed.split())
+        rows.append(f"| {heading} | {', '.join(links)} |")
+    return "\n".join(rows)
+
+
+def render(package: str, sections: list[Section]) -> dict[str, str]:
+    """Return the text of each section by its heading."""
     names = {heading: [f"{package}.{name}" for name in listed.split()] for heading, _, listed in sections}
     documented = {resolve_name(name): name for row in names.values() for name in row if ".contrib." not in name}
-    contents = ["| section | names |", "|---|---|"]
-    blocks = []
-    for heading, text, listed in sections:
-        links = (f"[`{name}`](#{(package + name).replace('.', '').lower()})" for name in listed.split())
-        if heading in GROUPS:
-            contents.append(f"| **{GROUPS[heading]}** | |")
-        contents.append(f"| {heading} | {', '.join(links)} |")
-        blocks += [f"## {heading}", text]
+    rendered = {}
+    for heading, text, _ in sections:
+        blocks = [f"## {heading}", text]
         for name in names[heading]:
             blocks += entry(name, documented)
-    return "\n\n".join(filter(None, [f"# {title}", NOTICE, introduction, "\n".join(contents), *blocks])) + "\n"
+        rendered[heading] = "\n\n".join(filter(None, blocks))
+    return rendered
+
+
+def page(title: str, *blocks: str) -> str:
+    """Return the text of one page."""
+    return "\n\n".join([f"# {title}", NOTICE, *blocks]) + "\n"
 
 
 def pages() -> dict[Path, str]:
     """Return the text of each generated page by its path."""
-    return {
-        REFERENCE / "api.md": page(
+    durations = "Pass a duration as seconds or as a `timedelta`. Results and attributes are in seconds."
+    files = {heading: file for file, (_, headings) in TOPICS.items() for heading in headings}
+    texts = {
+        "api.md": page(
             "API reference",
-            "This page lists the public names of `coord`. Pass a duration as seconds or as a `timedelta`.\n"
-            "Results and attributes are in seconds. For `coord.aio`, see the [asyncio API reference](api-asyncio.md).",
-            "coord",
-            SECTIONS,
+            "This table lists the public names of `coord`. Create a coordinator with `from_env`, and then call its\n"
+            "methods, such as `schedule` and `lock`. For `coord.aio`, see the [asyncio API reference](api-asyncio.md).",
+            contents("coord", SECTIONS, files),
         ),
-        REFERENCE / "api-asyncio.md": page(
+        "api-asyncio.md": page(
             "asyncio API reference",
             "This page lists the functions and classes of `coord.aio`. A method without a description behaves like\n"
             "its [synchronous counterpart](api.md). The [asyncio guide](../guides/asyncio.md) lists the differences.",
-            "coord.aio",
-            AIO_SECTIONS,
+            contents("coord.aio", AIO_SECTIONS, {}),
+            *render("coord.aio", AIO_SECTIONS).values(),
         ),
     }
+    sections = render("coord", SECTIONS)
+    introduction = f"This page is part of the [API reference](api.md).\n{durations}"
+    for file, (title, headings) in TOPICS.items():
+        texts[file] = page(title, introduction, *(sections[heading] for heading in headings))
+    return {REFERENCE / file: text for file, text in texts.items()}
 
 
 if __name__ == "__main__":

@@ -97,8 +97,9 @@ def test_the_api_reference_is_current() -> None:
 
 
 def test_the_api_reference_has_every_public_name() -> None:
-    assert sorted(re.findall(r"^### `coord\.(\w+)`$", read("api"), re.MULTILINE)) == sorted(coord.__all__)
-    # The exceptions are on the main page, and `T` is a type variable.
+    topics = "".join(read(page) for page in PAGES if page.startswith("api-"))
+    assert sorted(re.findall(r"^### `coord\.(\w+)`$", topics, re.MULTILINE)) == sorted(coord.__all__)
+    # The exceptions have their own page, and `T` is a type variable.
     expected = [name for name in coord.aio.__all__ if name != "T" and not hasattr(coord.errors, name)]
     assert sorted(re.findall(r"^### `coord\.aio\.(\w+)`$", read("api-asyncio"), re.MULTILINE)) == sorted(expected)
 

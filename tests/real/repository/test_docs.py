@@ -67,7 +67,7 @@ ELSEWHERE = {
 #: Pages whose code needs extra setup, and that have their own tests in this module.
 HERE = {"asyncio", "integrations", "processes", "schedule-sets", "security", "shards"}
 #: These pages contain signatures and fragments from docstrings. tests/pure/repository/test_manual.py checks them.
-GENERATED = {"api", "api-asyncio"}
+GENERATED = {page for page in PAGES if page.startswith("api-")}
 
 
 @pytest.fixture
@@ -404,7 +404,7 @@ def test_the_reasons_for_refusals_are_counted() -> None:
 def test_every_error_has_a_line_that_says_what_to_do() -> None:
     rows = re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| [^|]+ \| [^|]+ \|$", read("errors"), re.MULTILINE)
     names = [name for row in rows for name in re.findall(r"\w+", row)]
-    exceptions = read("api").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
+    exceptions = read("api-exceptions").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
     assert sorted(["CoordError", *names]) == sorted(re.findall(r"^### `coord\.(\w+)`$", exceptions, re.MULTILINE))
     assert all(issubclass(getattr(coord, name), coord.CoordError) for name in names)
 

@@ -1,7 +1,6 @@
 """A tour of the config map: a replicated dict whose writes return once a majority has them on disk.
 
-The example uses a single-member group, so it needs no setup. In your application, pass `coord.Node` a name, an address,
-the peers and a data directory.
+All processes that use the directory `shared` see the same map, and the map survives their restarts.
 """
 
 from __future__ import annotations
@@ -10,10 +9,10 @@ import coord
 
 
 def main() -> None:
-    with coord.Node() as node:
-        config = node.config
+    with coord.from_env(data_dir="shared") as here:
+        config = here.config
 
-        # Use it like a dict. Reads use this process's local copy and never block.
+        # Use it like a dict.
         config["db/url"] = "postgres://10.0.0.5/orders"
         config["db/pool"] = {"min": 2, "max": 10}
         print("db/url is", config["db/url"])
@@ -36,6 +35,8 @@ def main() -> None:
             config.compare_and_set("db/url", "postgres://10.0.0.7/orders", revision=entry.revision)
         except coord.Conflict as conflict:
             print("refused:", conflict)
+
+        config.delete("feature/new-checkout")  # left by an earlier run of this example
 
         # A transaction applies all of its changes at one revision, or none of them.
         with config.transaction() as change:

@@ -22,23 +22,23 @@ def write(database: sqlite3.Connection, text: str, token: int) -> bool:
 
 
 def main() -> None:
-    database = sqlite3.connect(":memory:")
+    database = sqlite3.connect(":memory:")  # stands in for the database that your workers share
     database.execute("CREATE TABLE reports (name TEXT PRIMARY KEY, text TEXT, fence INTEGER NOT NULL)")
     database.execute("INSERT INTO reports VALUES ('nightly', '', 0)")
 
-    with coord.Node() as node:
+    with coord.from_env(data_dir="shared") as here:
         # fenced=True declares that every protected resource checks tokens, so no lock-delay is needed after a lost
         # holder.
-        lock = node.lock("reports/nightly", fenced=True)
+        lock = here.lock("reports/nightly", fenced=True)
         with lock as hold:
             print("a holder writes:", write(database, "first", hold.token))
-            print("somebody else meanwhile:", node.lock("reports/nightly", fenced=True).acquire(blocking=False))
+            print("somebody else meanwhile:", here.lock("reports/nightly", fenced=True).acquire(blocking=False))
             print("why:", lock.describe().why)
             # A worker that is paused here would still have this token for its next write.
             stale = hold.token
 
         # Later, another worker acquires the lock.
-        with node.lock("reports/nightly", fenced=True) as hold:
+        with here.lock("reports/nightly", fenced=True) as hold:
             print("the next holder writes:", write(database, "second", hold.token))
             print("its token is greater:", hold.token > stale)
 
@@ -48,19 +48,19 @@ def main() -> None:
             # A holder can send this sequencer string with a request, so that the receiver can check that the hold is
             # valid.
             text = hold.sequencer
-            print("its hold stands:", node.check_sequencer(text))
-        print("and when it is released:", node.check_sequencer(text))
+            print("its hold stands:", here.check_sequencer(text))
+        print("and when it is released:", here.check_sequencer(text))
 
         # Writes to the config map need no token, because the group checks the hold atomically with the write.
         with lock as hold:
-            with node.config.transaction() as transaction:
+            with here.config.transaction() as transaction:
                 transaction.require(hold)
                 transaction.put("reports/last", "nightly")
-            print("written while the lock was held:", node.config["reports/last"])
+            print("written while the lock was held:", here.config["reports/last"])
 
         # On a timeout, acquire() returns None instead of raising, and leaves the queue.
         with lock:
-            other = node.lock("reports/nightly", fenced=True).acquire(timeout=0.2)
+            other = here.lock("reports/nightly", fenced=True).acquire(timeout=0.2)
             print("within 0.2 s:", other)
 
     (text, _) = database.execute("SELECT text, fence FROM reports").fetchone()

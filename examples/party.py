@@ -1,7 +1,7 @@
 """Presence tracking: three processes join a party, and a watcher is notified when one is killed and when it returns.
 
-This process is member `a`. Members `b` and `c` run in separate processes, as they would on other machines. The session
-TTL is short, so that a killed process is detected quickly.
+This process is `a`, and starts `b` and `c`. On one machine, a killed process is detected within about a second. A lost
+machine stays in the party until its session expires.
 """
 
 from __future__ import annotations
@@ -9,56 +9,47 @@ from __future__ import annotations
 import queue
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterable
 from typing import Any
 
 import coord
 
 NAMES = ("a", "b", "c")
-OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), session_ttl=2.0)
 TIMEOUT = 30.0
 
 
-def member(name: str, directory: str) -> coord.Node:
-    """Create the node for one member. Only `name` differs between the processes."""
-    return coord.Node(
-        name,
-        bind=f"ipc://{directory}/{name}.sock",
-        peers={peer: f"ipc://{directory}/{peer}.sock" for peer in NAMES},
-        data_dir=f"{directory}/{name}",
-        group="example",
-        options=OPTIONS,
-    )
-
-
-def serve(name: str, directory: str) -> None:
-    """Run member `b` or `c` until the parent closes this process's stdin or exits."""
-    with member(name, directory) as node:
-        node.counter("started").add(1, timeout=TIMEOUT)
+def serve(name: str) -> None:
+    """Run worker `b` or `c` until the parent closes this process's stdin or exits."""
+    with coord.from_env(data_dir="shared") as here:
+        here.counter("started").add(1, timeout=TIMEOUT)
         # The process stays in the party until it leaves or stops. It rejoins automatically if its session is lost.
-        node.party("workers", value={"role": "worker"}).join(timeout=TIMEOUT)
+        here.party("workers", value={"name": name, "role": "worker"}).join(timeout=TIMEOUT)
         sys.stdin.read()
 
 
-def start(name: str, directory: str) -> subprocess.Popen[bytes]:
-    """Start a member in a child process. The child detects the parent's exit when the stdin pipe closes."""
-    return subprocess.Popen([sys.executable, __file__, name, directory], stdin=subprocess.PIPE)
+def start(name: str) -> subprocess.Popen[bytes]:
+    """Start a worker in a child process. The child detects the parent's exit when the stdin pipe closes."""
+    return subprocess.Popen([sys.executable, __file__, name], stdin=subprocess.PIPE)
+
+
+def by_name(members: dict[str, Any]) -> dict[str, Any]:
+    """Return the values of the party's members, sorted by the name that each one has published."""
+    return dict(sorted({value["name"]: value for value in members.values()}.items()))
 
 
 def wait_for(names: Iterable[str], updates: queue.SimpleQueue[dict[str, Any]]) -> dict[str, Any]:
     """Block until the party consists of exactly `names`, and return its members."""
-    while list(members := updates.get(timeout=TIMEOUT)) != list(names):
+    while list(members := by_name(updates.get(timeout=TIMEOUT))) != list(names):
         continue
     return members
 
 
-def main(directory: str) -> None:
-    others = {name: start(name, directory) for name in NAMES[1:]}
+def main() -> None:
+    others = {name: start(name) for name in NAMES[1:]}
     try:
-        with member("a", directory) as node:
-            node.wait_ready(TIMEOUT)
-            party = node.party("workers", value={"role": "parent"})
+        with coord.from_env(data_dir="shared") as here:
+            here.wait_ready(TIMEOUT)
+            party = here.party("workers", value={"name": "a", "role": "parent"})
             updates: queue.SimpleQueue[dict[str, Any]] = queue.SimpleQueue()
             party.watch(updates.put)
             party.join(timeout=TIMEOUT)
@@ -70,21 +61,20 @@ def main(directory: str) -> None:
             print("b was killed; when its session had ended, the others were told")
 
             others["b"].communicate()
-            others["b"] = start("b", directory)
+            others["b"] = start("b")
             wait_for("abc", updates)
             print("b is back, by a new process")
 
             party.leave()
-            print("a has left; still here:", ", ".join(party))
-            print("workers were started", node.counter("started").value, "times")
+            print("a has left; still here:", ", ".join(wait_for("bc", updates)))
+            print("workers were started", here.counter("started").value, "times")
     finally:
         for process in others.values():
             process.communicate(timeout=10)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 3:
-        serve(sys.argv[1], sys.argv[2])
+    if len(sys.argv) == 2:
+        serve(sys.argv[1])
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
-            main(directory)
+        main()

@@ -3,7 +3,6 @@
 A call costs one write, so this suits limits of up to a few dozen calls per second. Machines need synchronized clocks.
 """
 
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,13 +14,12 @@ def wait_for_slot(here: coord.Coordinator, name: str, per_second: float) -> None
     time.sleep(max(0.0, slot - time.time()))
 
 
-def worker(directory: str) -> None:
-    with coord.from_env(data_dir=directory) as here:
-        for _ in range(4):
-            wait_for_slot(here, "mail", per_second=10)
+def send_mails(here: coord.Coordinator) -> None:
+    for _ in range(4):
+        wait_for_slot(here, "mail", per_second=10)
 
 
-with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=directory), ThreadPoolExecutor() as pool:
+with coord.from_env(data_dir="shared") as here, ThreadPoolExecutor() as pool:
     started = time.time()
-    list(pool.map(worker, [directory] * 3))
+    list(pool.map(send_mails, [here] * 3))
     print(f"12 calls stayed within the limit: {time.time() - started >= 1.1}")

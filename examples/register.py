@@ -1,4 +1,8 @@
-"""Registers and decisions keep working while the group's leader hangs, but the config map waits for a new leader."""
+"""Registers and decisions keep working while the group's leader hangs, but the config map waits for a new leader.
+
+The example uses a simulated group, so that it can pause the leader. That group is private to this process. In an
+application, call `register` and `decide` on the result of `coord.from_env(data_dir="shared")`.
+"""
 
 from __future__ import annotations
 

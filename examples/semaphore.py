@@ -1,7 +1,7 @@
 """A semaphore: a lock with several permits limits concurrency across all processes.
 
 Each permit is a numbered slot with its own fencing tokens, so a slot can represent a license, a port or a share of the
-work. The example uses a single-member group, so it needs no setup. In a larger group, workers can run on any machine.
+work. The workers here are threads. Other processes that use the directory `shared` compete for the same permits.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ PERMITS = 2
 
 
 def main() -> None:
-    with coord.Node() as node:
+    with coord.from_env(data_dir="shared") as here:
         busy: set[int] = set()
         most = 0
         guard = threading.Lock()
 
         def work(number: int) -> None:
             nonlocal most
-            with node.lock("licenses", permits=PERMITS) as hold:
+            with here.lock("licenses", permits=PERMITS) as hold:
                 with guard:
                     assert hold.slot not in busy, "two workers have the same license"
                     busy.add(hold.slot)
@@ -38,8 +38,8 @@ def main() -> None:
         print(f"never more than {PERMITS} at a time: {most <= PERMITS}")
 
         # With blocking=False, acquire() tries once and does not wait.
-        lock = node.lock("licenses", permits=PERMITS)
-        taken = [node.lock("licenses", permits=PERMITS).acquire(timeout=5) for _ in range(PERMITS)]
+        lock = here.lock("licenses", permits=PERMITS)
+        taken = [here.lock("licenses", permits=PERMITS).acquire(timeout=5) for _ in range(PERMITS)]
         if not lock.acquire(blocking=False):
             print(f"none is free: {lock.describe().why}")
         for hold in taken:
@@ -48,9 +48,9 @@ def main() -> None:
         print(f"again {PERMITS} are free: {not lock.locked()}")
 
         # All users of the lock must pass the same number of permits.
-        with node.lock("licenses", permits=PERMITS):
+        with here.lock("licenses", permits=PERMITS):
             try:
-                node.lock("licenses", permits=3).acquire(timeout=5)
+                here.lock("licenses", permits=3).acquire(timeout=5)
             except coord.ConfigurationError as error:
                 print(f"refused: {error}")
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from typing import Any
@@ -19,9 +18,9 @@ ITEMS = 12
 TIMEOUT = 60.0
 
 
-def serve(name: str, data_dir: str) -> None:
+def serve() -> None:
     """Run a worker until the parent closes its stdin."""
-    with coord.open(data_dir=data_dir, process=name) as here:
+    with coord.from_env(data_dir="shared") as here:
 
         @here.shards("mail", count=ITEMS).on_assigned
         def work(shard: coord.Shard) -> None:
@@ -31,18 +30,21 @@ def serve(name: str, data_dir: str) -> None:
         sys.stdin.read()
 
 
-def start(name: str, data_dir: str) -> subprocess.Popen[bytes]:
-    return subprocess.Popen([sys.executable, __file__, name, data_dir], stdin=subprocess.PIPE)
+def start() -> subprocess.Popen[bytes]:
+    return subprocess.Popen([sys.executable, __file__, "worker"], stdin=subprocess.PIPE)
 
 
-def wait_until_even(shards: coord.Shards, workers: str) -> dict[Any, str | None]:
-    """Return the owner of each item, once these workers own equal shares."""
+def wait_until_even(shards: coord.Shards, workers: int) -> dict[Any, str | None]:
+    """Return the owner of each item, once this number of workers own equal shares."""
     deadline = time.monotonic() + TIMEOUT
-    while Counter((owners := shards.owners()).values()) != dict.fromkeys(workers, ITEMS // len(workers)):
+    while True:
+        owners = shards.owners()
+        shares = Counter(owners.values())
+        if None not in shares and set(shares.values()) == {ITEMS // workers}:
+            return owners
         if time.monotonic() > deadline:
             raise TimeoutError(f"The items were not divided evenly within {TIMEOUT:g} s: {owners}")
         time.sleep(0.1)
-    return owners
 
 
 def show(owners: dict[Any, str | None], before: dict[Any, str | None]) -> None:
@@ -54,31 +56,30 @@ def show(owners: dict[Any, str | None], before: dict[Any, str | None]) -> None:
         print(f"  {worker}:", *(f"{item}*" if item in moved else item for item in owners if owners[item] == worker))
 
 
-def main(data_dir: str) -> None:
+def main() -> None:
     # This process registers no function, so it is not a worker and only reads the owners.
-    with coord.open(data_dir=data_dir) as here:
+    with coord.from_env(data_dir="shared") as here:
         shards = here.shards("mail", count=ITEMS)
-        workers = {name: start(name, data_dir) for name in "abc"}
+        workers = [start() for _ in range(3)]
         try:
-            first = wait_until_even(shards, "abc")
+            first = wait_until_even(shards, 3)
             show(first, {})
 
-            print("b is killed")
-            workers["b"].kill()
-            second = wait_until_even(shards, "ac")
+            print("a worker is killed")
+            workers[0].kill()
+            second = wait_until_even(shards, 2)
             show(second, first)
 
-            print("d joins")
-            workers["d"] = start("d", data_dir)
-            show(wait_until_even(shards, "acd"), second)
+            print("a new worker joins")
+            workers.append(start())
+            show(wait_until_even(shards, 3), second)
         finally:
-            for worker in workers.values():
+            for worker in workers:
                 worker.communicate(timeout=TIMEOUT)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 3:
-        serve(sys.argv[1], sys.argv[2])
+    if sys.argv[1:] == ["worker"]:
+        serve()
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
-            main(directory)
+        main()

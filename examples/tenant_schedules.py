@@ -4,12 +4,11 @@ The function is declared in code, and the timetables are stored in the group. Ea
 and pause.
 """
 
-import tempfile
 from datetime import datetime, timedelta, timezone
 
 import coord
 
-with tempfile.TemporaryDirectory() as directory, coord.open(data_dir=directory) as here:
+with coord.from_env(data_dir="shared") as here:
 
     @here.schedule_set("reports")
     def report(tenant: str, due: datetime) -> None:

@@ -2,6 +2,9 @@
 
 This process is member `a`. Members `b` and `c` run in separate processes, as they would on other machines. Member `a`
 votes but has a low leadership priority, so that killing the leader does not end the example.
+
+The example shows `coord.Node`, which makes each process a member, and deletes its group at the end. A real member needs
+a permanent data directory. Most applications should use `coord.from_env` instead, as `workers.py` does.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 `python three_phase.py "dbname=..."` needs psycopg, and a PostgreSQL server with max_prepared_transactions above 0. The
 example creates the table `coord_example`, and drops it at the end.
+
+The test group below is private to this process. In an application, each process creates a `coord.Node` with peers and a
+permanent data directory, because `coord.from_env` does not support three-phase commit.
 """
 
 from __future__ import annotations

@@ -1,6 +1,5 @@
 """Trace all background work with OpenTelemetry. Needs `pip install opentelemetry-sdk`."""
 
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -16,7 +15,7 @@ exporter = ConsoleSpanExporter(formatter=lambda span: f"span {span.name} with {'
 provider.add_span_processor(SimpleSpanProcessor(exporter))
 tracer = provider.get_tracer(__name__)
 
-with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=directory) as here:
+with coord.from_env(data_dir="shared") as here:
 
     @here.wrap_work
     @contextmanager

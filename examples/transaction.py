@@ -6,7 +6,6 @@ import os
 import sqlite3
 import subprocess
 import sys
-import tempfile
 from contextlib import closing
 from functools import partial
 
@@ -31,18 +30,20 @@ def pay(here, connection, order):
         tx.require(hold)
 
 
-def main(directory, *, doomed=False):
-    connect = partial(sqlite3.connect, f"{directory}/orders.db")
+def main(*, doomed=False):
+    connect = partial(sqlite3.connect, "example.db")
     options = coord.Options(transaction_grace=2.0)
-    with coord.open(data_dir=f"{directory}/coord", options=options) as here, closing(connect()) as connection:
+    with coord.from_env(data_dir="shared", options=options) as here, closing(connect()) as connection:
         if doomed:
             pay(here, connect(factory=Doomed), 2)
-        connection.executescript("CREATE TABLE orders (id, state); INSERT INTO orders VALUES (1, 'open'), (2, 'open')")
+        with connection:
+            connection.execute("CREATE TABLE IF NOT EXISTS orders (id PRIMARY KEY, state)")
+            connection.execute("REPLACE INTO orders VALUES (1, 'open'), (2, 'open')")
         here.transactions.register("orders", connect=connect)
         pay(here, connection, 1)
         print("last paid:", here.config["orders/last-paid"])
 
-        subprocess.run([sys.executable, __file__, directory], check=False)
+        subprocess.run([sys.executable, __file__, "doomed"], check=False)
         print("another worker died while it paid order 2")
         with here.lock("orders/2", timeout=60):  # granted once its transaction is recovered
             print("orders:", connection.execute("SELECT * FROM orders").fetchall())
@@ -50,7 +51,4 @@ def main(directory, *, doomed=False):
 
 
 if __name__ == "__main__":
-    if len(sys.argv) > 1:
-        main(sys.argv[1], doomed=True)
-    with tempfile.TemporaryDirectory() as directory:
-        main(directory)
+    main(doomed=sys.argv[1:] == ["doomed"])

@@ -5,16 +5,14 @@ Enlist the connection outside `atomic()`. With ATOMIC_REQUESTS, decorate the vie
 
 from __future__ import annotations
 
-import tempfile
-
 import django
 from django.conf import settings
 from django.db import connection, models, transaction
 
 import coord
 
-with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{directory}/coord") as here:
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{directory}/orders.db"}
+with coord.from_env(data_dir="shared") as here:
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "example.db"}
     settings.configure(DATABASES={"default": database})
     django.setup()
 
@@ -22,8 +20,9 @@ with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{dire
         class Meta:
             app_label = "shop"
 
-    with connection.schema_editor() as editor:
-        editor.create_model(Order)
+    if "shop_order" not in connection.introspection.table_names():
+        with connection.schema_editor() as editor:
+            editor.create_model(Order)
 
     here.transactions.register("orders", connect=lambda: connection)  # Django has one for each thread
     with here.transaction() as tx:

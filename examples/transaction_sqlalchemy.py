@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
-
 from sqlalchemy import create_engine, select
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
@@ -15,12 +13,12 @@ class Base(DeclarativeBase):
 
 
 class Order(Base):
-    __tablename__ = "orders"
+    __tablename__ = "placed_orders"
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
-with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{directory}/coord") as here:
-    engine = create_engine(f"sqlite:///{directory}/orders.db")
+with coord.from_env(data_dir="shared") as here:
+    engine = create_engine("sqlite:///example.db")
     Base.metadata.create_all(engine)
     Session = sessionmaker(engine)
     here.transactions.register("orders", connect=Session)
@@ -28,7 +26,7 @@ with tempfile.TemporaryDirectory() as directory, coord.from_env(data_dir=f"{dire
         try:
             with Session() as session, here.transaction() as tx:
                 tx.enlist(session, name="orders")  # before its first statement; the end of the block commits it
-                session.add(Order(id=order))
+                session.merge(Order(id=order))
                 tx.require_revision("orders/first", coord.ABSENT)
                 tx.put("orders/first", order)
         except coord.TransactionAborted:

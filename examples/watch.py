@@ -1,6 +1,6 @@
 """Watch the config map for changes instead of polling, with a callback or with an iterator.
 
-The example uses a single-member group, so it needs no setup. In a larger group, changes can come from any member.
+This process makes the changes itself. A watch also reports the changes of every other process in the group.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ import coord
 
 
 def main() -> None:
-    with coord.Node() as node:
-        node.config["limits/requests"] = 100
+    with coord.from_env(data_dir="shared") as here:
+        here.config["limits/requests"] = 100
 
         # The callback runs on its own thread. It receives the current values first, and then every change.
         seen = threading.Event()
@@ -22,26 +22,26 @@ def main() -> None:
             if event.value == 250:
                 seen.set()
 
-        with node.config.watch("limits/", callback=apply, conflate=False):
-            node.config["limits/requests"] = 250
-            node.config["unrelated"] = "not told"
+        with here.config.watch("limits/", callback=apply, conflate=False):
+            here.config["limits/requests"] = 250
+            here.config["unrelated"] = "not told"
             assert seen.wait(5)
 
         # Iterating blocks until the next event, here for at most half a second. With conflate=False, every change is
         # delivered. With conflate=True, a slow reader gets only the latest value of each key.
-        watch = node.config.watch("limits/", initial=False, conflate=False, timeout=0.5)
+        watch = here.config.watch("limits/", initial=False, conflate=False, timeout=0.5)
         for number in (1, 2, 3):
-            node.config["limits/requests"] = number
-        last = node.config.delete("limits/requests")
+            here.config["limits/requests"] = number
+        last = here.config.delete("limits/requests")
         assert last
         for event in watch:
             print(f"iterating: {event.kind} {event.key} = {event.value}")
         watch.close()
 
         # To catch up after downtime, resume from a known revision. This works while that history is retained.
-        known = node.config.put("limits/users", 5)
-        node.config["limits/users"] = 6
-        with node.config.watch("limits/", from_revision=known + 1, timeout=0.2) as missed:
+        known = here.config.put("limits/users", 5)
+        here.config["limits/users"] = 6
+        with here.config.watch("limits/", from_revision=known + 1, timeout=0.2) as missed:
             print("missed:", [(event.key, event.value) for event in missed])
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import tempfile
 
 import coord
 
@@ -16,9 +15,9 @@ WORKERS = 4
 TIMEOUT = 30.0
 
 
-def serve(data_dir: str) -> None:
-    """Run a worker. A real worker would call `coord.open` like this after it starts or is forked."""
-    with coord.open(data_dir=data_dir) as here:
+def serve() -> None:
+    """Run a worker, which handles one command for each line of its stdin."""
+    with coord.from_env(data_dir="shared") as here:
         lock = here.lock("nightly")
         for line in sys.stdin:
             if line == "request\n":
@@ -33,8 +32,8 @@ def serve(data_dir: str) -> None:
 
 
 class Worker:
-    def __init__(self, data_dir: str) -> None:
-        arguments = [sys.executable, __file__, data_dir]
+    def __init__(self) -> None:
+        arguments = [sys.executable, __file__, "worker"]
         self.process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def ask(self, what: str) -> str:
@@ -49,8 +48,8 @@ def roles(workers: list[Worker]) -> str:
     return ", ".join(sorted(worker.ask("role") for worker in workers))
 
 
-def main(data_dir: str) -> None:
-    workers = [Worker(data_dir) for _ in range(WORKERS)]
+def main() -> None:
+    workers = [Worker() for _ in range(WORKERS)]
     try:
         print("four workers:", roles(workers))
         print("handled:", *(worker.ask("request") for worker in workers))
@@ -70,8 +69,7 @@ def main(data_dir: str) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 2:
-        serve(sys.argv[1])
+    if sys.argv[1:] == ["worker"]:
+        serve()
     else:
-        with tempfile.TemporaryDirectory(prefix="coord-") as directory:
-            main(directory)
+        main()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -37,7 +38,7 @@ EXPECTED = {
     "lock": [
         "a holder writes: True",
         "meanwhile: None",
-        "why: held by 'node'",
+        "why: held by 'node-PID'",
         "next holder writes: True",
         "greater: True",
         "paused one writes: False",
@@ -65,14 +66,14 @@ EXPECTED = {
     ],
     "shards": [
         "3 workers own 4, 4, 4 items",
-        "b is killed",
+        "a worker is killed",
         "2 workers own 6, 6 items; 4 moved",
-        "d joins",
+        "a new worker joins",
         "3 workers own 4, 4, 4 items; 4 moved",
     ],
     "semaphore": [
         "never more than 2 at a time: True",
-        "none is free: held by 'node', 'node'",
+        "none is free: held by 'node-PID', 'node-PID'",
         "again 2 are free: True",
         "refused: Cannot acquire lock 'licenses' with permits=3",
     ],
@@ -95,6 +96,25 @@ EXPECTED = {
 }
 #: These start several interpreters, or import a large framework.
 SLOW = {"party", "shards", "test_with_coord", "transaction_django", "transaction_sqlalchemy"}
+#: These need `coord.Node` or a test group, as their docstrings explain.
+OTHER_ENTRY_POINTS = {"register", "test_with_coord", "three_members", "three_phase"}
+FROM_ENV = [name for name in EXPECTED if name not in OTHER_ENTRY_POINTS]
+
+
+def run_example(name: str, directory: Path) -> str:
+    """Return the example's output, without the process IDs in names. It must succeed without warnings."""
+    environment = {
+        **{key: value for key, value in os.environ.items() if not key.startswith("COORD_")},
+        "COORD_NAME": "node",
+        "COORD_SINGLE_MACHINE": "1",
+        "PYTHONPATH": str(Path(coord.__file__).parent.parent),
+        "PYTHONWARNINGS": "error",
+    }
+    done = run_forked(EXAMPLES / f"{name}.py", env=environment, cwd=directory)
+    assert done.returncode == 0 and not without_load_warnings(done.stderr), (
+        f"{name} ended with {done.returncode}:\n{done.stderr}"
+    )
+    return re.sub(r"node-\d+", "node-PID", done.stdout)
 
 
 def test_every_example_is_tested() -> None:
@@ -105,13 +125,26 @@ def test_every_example_is_tested() -> None:
     "name", [pytest.param(name, marks=pytest.mark.slow if name in SLOW else ()) for name in EXPECTED]
 )
 def test_an_example(name: str, tmp_path: Path) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
-    done = run_forked(EXAMPLES / f"{name}.py", env=environment, cwd=tmp_path)
-    assert done.returncode == 0 and not without_load_warnings(done.stderr), (
-        f"{name} ended with {done.returncode}:\n{done.stderr}"
-    )
+    printed = run_example(name, tmp_path)
     position = 0
     for text in EXPECTED[name]:
-        position = done.stdout.find(text, position)
-        assert position >= 0, f"{text!r} is missing, or too early, in: {done.stdout}"
-    assert list(tmp_path.iterdir()) == []
+        position = printed.find(text, position)
+        assert position >= 0, f"{text!r} is missing, or too early, in: {printed}"
+    created = {"shared"} if name in FROM_ENV else set()
+    if name.startswith("transaction"):
+        created.add("example.db")
+    assert {path.name for path in tmp_path.iterdir()} == created
+
+
+@pytest.mark.parametrize("name", FROM_ENV)
+def test_a_copy_of_an_example_shares_its_group_with_other_processes(name: str) -> None:
+    code = (EXAMPLES / f"{name}.py").read_text(encoding="utf-8")
+    assert 'coord.from_env(data_dir="shared"' in code
+    assert not re.search(r"tempfile|coord\.(Node|open|testing)", code)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", FROM_ENV)
+def test_an_example_runs_on_the_data_of_its_earlier_run(name: str, tmp_path: Path) -> None:
+    for _ in range(2):
+        run_example(name, tmp_path)

@@ -20,13 +20,13 @@ from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
 PAGE = read("deployment")
-MAIN, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE)
-UVICORN, GUNICORN, WORKER, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+MAIN, DJANGO_JOBS, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE.replace('"0 2 * * *", tz="Europe/Berlin"', "1"))
+UVICORN, GUNICORN, WORKER, _, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
 JOBS = """
 import os
 
-@here.schedule("report", 1)
-def report(due):
+@here.schedule("pid", 1)
+def print_pid(due):
     os.write(1, f"job ran in {os.getpid()}\\n".encode())
 """
 SETTINGS = """
@@ -81,6 +81,11 @@ def job_pid(server: Server) -> int:
     return int(until(lambda: re.findall(r"job ran in (\d+)\n", server.log()), "the job runs")[0])
 
 
+def wait_for_key(data_dir: Path, key: str) -> None:
+    with coord.open(data_dir=data_dir, registry=None) as here:
+        until(lambda: key in here.config, "the guide's job runs")
+
+
 def check_clean_exit(server: Server) -> None:
     assert server.stop() == 0
     assert "Traceback" not in server.log()
@@ -108,13 +113,14 @@ def test_the_fastapi_service(workdir: Path) -> None:
 def test_django_migrates_before_it_runs_the_job(workdir: Path) -> None:
     pytest.importorskip("django")
     (workdir / "shop").mkdir()
-    jobs = f"from coord.contrib.django import here\n{JOBS}"
+    jobs = DJANGO_JOBS + JOBS
     for name, code in {"settings.py": SETTINGS, "shop/jobs.py": jobs, "wsgi.py": DJANGO}.items():
         (workdir / name).write_text(code)
     with start_gunicorn(workdir, "gunicorn", "wsgi", PYTHONUNBUFFERED="1") as server:
         assert job_pid(server) != server.process.pid
         assert "Applying sessions" in server.log().partition("job ran")[0]
         assert (workdir / "coord-data").is_dir()
+        wait_for_key(workdir / "coord-data", "sessions/deleted")
         check_clean_exit(server)
 
 
@@ -123,6 +129,7 @@ def test_a_gunicorn_worker_runs_the_job_of_flask(workdir: Path) -> None:
     (workdir / "app.py").write_text(FLASK + JOBS)
     with start_gunicorn(workdir, *server_command(GUNICORN)) as server:
         assert job_pid(server) != server.process.pid
+        wait_for_key(workdir / "shared", "reports/last")
         check_clean_exit(server)
 
 
@@ -131,6 +138,7 @@ def test_the_dedicated_worker_runs_the_job_of_the_factory(workdir: Path) -> None
     (workdir / "shop.py").write_text(FACTORY + JOBS)
     with Server(workdir, *shlex.split(WORKER.splitlines()[-1])) as server:
         assert job_pid(server) == server.process.pid
+        wait_for_key(workdir / "shared", "reports/last")
         check_clean_exit(server)
 
 
@@ -139,6 +147,7 @@ def test_the_main_process_of_celery_runs_the_job(workdir: Path) -> None:
     (workdir / "tasks.py").write_text(TASKS + JOBS)
     with Server(workdir, "celery", "-A", "tasks", "--broker", "memory://", "worker", "--concurrency", "1") as server:
         assert job_pid(server) == server.process.pid
+        wait_for_key(workdir / "shared", "reports/last")
 
 
 def test_the_first_container_starts_a_group(workdir: Path) -> None:

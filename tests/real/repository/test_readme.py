@@ -68,8 +68,20 @@ def test_links_resolve(target: str) -> None:
     assert (ROOT / target).is_file()
 
 
+def test_the_front_page_has_the_same_example_and_limits() -> None:
+    assert blocks(read("index")) == PYTHON
+    limits = README.partition("\n## Limits\n")[2].partition("\n## ")[0]
+    assert limits and limits.replace("](docs/", "](") in read("index")
+
+
+def test_the_example_applications_are_shown_with_all_their_modules() -> None:
+    shown = {ROOT / path for path in re.findall(r"literalinclude} \.\./\.\./(.+)", read("example-apps"))}
+    for name in ("fastapi_app", "django_app", "kubernetes"):
+        assert set((ROOT / "examples" / name).rglob("*.py")) <= shown
+
+
 def test_the_index_lists_every_page_once() -> None:
-    index = read("index")
+    index = read("index").partition("\n## Core path\n")[2]
     listed = re.findall(r"\]\(([\w/-]+)\.md\)", index)
     assert sorted(DOCS / f"{name}.md" for name in ["index", *listed]) == sorted(PAGES.values())
     assert re.findall(r"^\w+/[\w-]+$", index, re.MULTILINE) == listed, "the toctrees differ from the lists"

@@ -42,8 +42,8 @@ _KEYS_AT_ONE_END = "only one end of the connection has keys"
 _KEY_REJECTED = "it does not know this process's key"
 #: A CURVE server that cannot decrypt the first command closes the connection without a reply.
 _HANDSHAKE_INTERRUPTED = (
-    "the connection keeps closing during the handshake; either this process has the wrong key for that member, or the "
-    "network drops connections"
+    "the connection keeps closing during the handshake; either this process has the wrong key for that member, that "
+    "member has a wrong key or secret itself, or the network drops connections"
 )
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED

@@ -300,7 +300,8 @@ def warn_about_container(name: str, directory: str) -> None:
             "%s: this container runs a group of its own on %s, and data_dir %s is not a persistent volume. Other "
             "replicas do not share its locks or leader, so every job runs once per replica, and each release deletes "
             "the data. To connect the replicas, pass seeds= and voters=, or set COORD_SEEDS and COORD_VOTERS for "
-            "from_env (see docs/operations/kubernetes.md). For a single replica, mount a volume, or set "
+            "from_env (see docs/operations/kubernetes.md). If the group has fixed machines, this one lacks "
+            "COORD_PEERS, COORD_BIND and a lasting COORD_DATA_DIR. For a single replica, mount a volume, or set "
             "COORD_SINGLE_MACHINE=1 to silence this warning.",
             *(name, platform, directory),
         )

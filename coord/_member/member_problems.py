@@ -8,13 +8,16 @@ from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, W
 from coord._member.group_facts import GroupFacts, LeaderFacts
 from coord._member.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem
 
-_REPLACE = "`coord member replace {name} ADDRESS` on a healthy host"
+_REPLACE = (
+    "`coord member replace {name} ADDRESS` on a healthy host, and start it with an empty directory and COORD_JOIN=1"
+)
 #: For each condition of a member: the kind of problem, the fault, and the remedy.
 _FAULTS = {
     SILENT: (
         "member down",
         "does not respond to the leader",
-        f"Start the application on its host, or check the network. If its data is lost, run {_REPLACE}.",
+        "Start the application on its host. If it is running, check its log, its settings and the network, and that "
+        f"its process is not paused. If its data is lost, run {_REPLACE}.",
     ),
     DISK: (
         "disk",

@@ -184,8 +184,8 @@ def check_unknown_group(setup: MemberSetup) -> Finding | None:
         WARNING if setup.pid else ERROR,  # a running member may have another control address
         f"member {identity.name!r} is not {'accepting commands' if setup.pid else 'running'}",
         "The network and the group were not checked, because no settings were passed.",
-        "Start the application, or run this command on another host. To check a stopped member, pass its settings: "
-        f"--name {identity.name}, --bind, --peers ...",
+        "Start the application, or run this command on another host. If its process exists, check that it is not "
+        f"paused. To check a stopped member, pass its settings: --name {identity.name}, --bind, --peers ...",
     )
 
 
@@ -434,7 +434,7 @@ def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Fin
             why,
             "Pass --key, and --allowed if the group uses a key list.",
         )
-    fix = "Start the members. If they are running, check routes, firewalls, keys and the group name."
+    fix = "Start the members, and fix any health problem. Then check routes, firewalls, keys and the group name."
     if not trips and setup.reported is None:
         return Finding(
             "members", WARNING, f"no member is responding, which is normal for a new group: {found}", why, fix

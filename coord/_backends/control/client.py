@@ -132,7 +132,7 @@ class ControlClient:
         return ControlClient(self.address)
 
     def timeout_error(self) -> CommandError:
-        return CommandError(f"{self.peer} is not responding; it may be overloaded", TIMEOUT)
+        return CommandError(f"{self.peer} is not responding; its process may be paused or overloaded", TIMEOUT)
 
     def stream(self, operation: str, *, reply_timeout: float | None = None, **arguments: Any) -> Iterator[Any]:
         """Send a request and yield the response items.
@@ -214,7 +214,7 @@ class ControlClient:
     def _connect_error(self, error: OSError) -> str:
         why = error.strerror or error
         remedy = "Check that your application or `coord node` is running, and that you are its user or root."
-        return f"no node is listening at {self.address.text}: {why}. {remedy}"
+        return f"no node is listening at {self.address.text}: {why}. {remedy} If it has failed, see its log."
 
 
 def _parse_response(answer: object) -> tuple[str, Any]:

@@ -145,3 +145,10 @@ def test_a_leader_without_voters_removes_the_limit(group):
     group.kill(group.leader())
     group.run(10)
     assert caller_of(group.leader()).running_loop().engine.machine.locks.gate.ttl_max == 0
+
+
+def test_a_timeout_without_a_leader_does_not_blame_a_holder(coord_virtual_group):
+    node = coord_virtual_group.followers()[0]
+    coord_virtual_group.partition([node])
+    with pytest.raises(coord.LockTimeout, match="The group is unavailable"), node.lock("a", timeout=3.5):
+        pass

@@ -33,17 +33,12 @@ from coord.aio.jobs import AsyncJobDecorator, on_behalf_of_task, once
 from coord.aio.lock import Lock
 from coord.aio.recipes import Barrier, Counter, DoubleBarrier, Party
 from coord.aio.register import Register
+from coord.aio.retry import run_transaction
 from coord.aio.schedule import schedule
 from coord.aio.schedule_set import AsyncItem, ScheduleSet
 from coord.aio.session import Session
 from coord.aio.shards import Shards
-from coord.aio.transactions import (
-    DistributedTransaction,
-    ThreePhaseTransaction,
-    Transactions,
-    run_transaction,
-    wait_for_recovery,
-)
+from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction, Transactions, wait_for_recovery
 from coord.options import Options
 
 T = TypeVar("T")

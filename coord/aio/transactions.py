@@ -6,14 +6,12 @@ Each transaction runs its steps in order on a dedicated thread, so cancelling a 
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
-from inspect import isawaitable
 from typing import Any, Generic, Literal, TypeVar
 
 from coord._consensus.machine.values import Value
@@ -22,8 +20,7 @@ from coord._features.transactions import registry, three_phase, transaction
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import Participant
 from coord._features.transactions.records import TransactionStatus
-from coord._features.transactions.retry import TransactionRetries
-from coord._platform.callbacks import check_callable, check_result
+from coord._platform.callbacks import check_callable
 from coord._platform.logs import Log
 from coord.aio.bridge import Bridge
 from coord.aio.changes import ConfigChanges
@@ -203,24 +200,3 @@ class Transactions:
 async def wait_for_recovery(transactions: Transactions, timeout: float) -> None:
     """Wait until recovery has closed its async connections, because the event loop may end right after a stop."""
     await transactions._connections.wait_closed(timeout)
-
-
-async def run_transaction(
-    begin: Callable[[], DistributedTransaction], fn: Callable[[DistributedTransaction], Any], attempts: int
-) -> Any:
-    """Implement `Coordinator.run_transaction`. `begin` returns a new transaction.
-
-    The retry rule is in `coord._features.transactions.retry`.
-    """
-    check_callable(fn, "run_transaction")
-    retries = TransactionRetries(attempts)
-    while True:
-        tx = begin()
-        try:
-            async with tx:
-                result = fn(tx)
-                return check_result(await result if isawaitable(result) else result, "run_transaction")
-        except Exception as error:
-            if (backoff := retries.backoff_after(tx.sync, error)) is None:
-                raise
-        await asyncio.sleep(random.SystemRandom().uniform(0, backoff))

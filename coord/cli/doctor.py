@@ -15,9 +15,9 @@ from dataclasses import asdict, fields, replace
 import coord.peer_list as peer_list
 from coord._backends.control.client import ControlClient, control_address
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord._backends.discovery import family_of, local_address, locate
-from coord._backends.dns_seeds import DnsResolver, parse_dns
-from coord._backends.member_config import MemberConfig, own_address, split_seeds
+from coord._backends.discovery import locate
+from coord._backends.dns_seeds import parse_dns
+from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
 from coord._features.calls.caller import caller_of
@@ -26,6 +26,7 @@ from coord._features.problems.find import find_problems, problem_fields, status_
 from coord._platform.clock import clock, raw_clock
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
+from coord.cli.dns_check import check_dns
 from coord.cli.flags import add_endpoints, add_output, seconds
 from coord.cli.in_process import start_client
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
@@ -40,7 +41,7 @@ from coord.errors import ConfigurationError, CoordError, Unavailable
 from coord.health import overview_of
 from coord.options import Options
 from coord.peer_list import DnsName
-from coord.transports.address import Address, endpoint_of
+from coord.transports.address import Address
 
 _MARKS = {PASSED: "✓", WARNING: "!", ERROR: "✗"}
 #: Fallback for terminals and files whose encoding lacks these symbols.
@@ -50,14 +51,6 @@ _NAME_WIDTH = 12
 _WIDTH_MAX = 120
 #: How long to wait for name servers, and for each of the other members.
 _ANSWER_SECONDS = 5.0
-
-#: A finding names at most this many addresses.
-_ADDRESSES_MAX = 8
-_DNS_WHY = "DNS must list every running member, or a second group can form."
-_LIST_ALL = (
-    "List every process in DNS, even if it is not ready (Kubernetes: a headless Service with publishNotReadyAddresses: "
-    "true). A new pod may be missing for 30 s."
-)
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -319,39 +312,3 @@ def _show(finding: Finding) -> None:
 
 def _wrap(text: str, width: int) -> list[str]:
     return textwrap.wrap(printable(text), max(20, width), break_long_words=False, break_on_hyphens=False)
-
-
-def check_dns(setup: MemberSetup, running: Mapping[str, str], timeout: float) -> Finding | None:
-    """Resolve the DNS seeds as the member would, within `timeout` seconds. Returns None if DNS seeds are not used.
-
-    DNS must list every running member, and have enough addresses to bootstrap.
-
-    running: the addresses of the other members that have responded, by name.
-    """
-    seeds = setup.dns
-    if seeds is None:
-        return None
-    given = MemberConfig(bind=setup.bind, advertise=setup.advertise)
-    answer = DnsResolver(seeds, family_of(given)).wait(timeout)
-    listed = answer.addresses
-    if not listed:
-        found = answer.error or f"the name server did not respond to the query for {seeds.host}"
-        return Finding("dns", ERROR, found, _DNS_WHY, f"Check the name in --seeds. {_LIST_ALL}")
-    shown = ", ".join(listed[:_ADDRESSES_MAX]) + (", ..." if len(listed) > _ADDRESSES_MAX else "")
-    found = f"{seeds.host} has {len(listed)} address{'es' * (len(listed) > 1)}: {shown}"
-    if missing := [f"{name} at {address}" for name, address in running.items() if address not in listed]:
-        return Finding(
-            "dns", ERROR, f"{found}. These running members are not listed: {', '.join(missing)}", _DNS_WHY, _LIST_ALL
-        )
-    host = own_address(given) or local_address(listed)
-    if host is None or endpoint_of(host, seeds.port) not in listed:
-        why = (
-            "A process that DNS does not list can join a group, but cannot bootstrap one. A virtual IP does not count."
-        )
-        return Finding(
-            "dns", WARNING, f"{found}. This machine{f' ({host})' * bool(host)} is not listed", why, _LIST_ALL
-        )
-    if len(listed) < setup.expect and not setup.peers:
-        why = f"A new group bootstraps only when DNS lists expect={setup.expect} addresses."
-        return Finding("dns", WARNING, found, why, "Start more replicas, or pass --expect 1 for one or two replicas.")
-    return Finding("dns", PASSED, found, _DNS_WHY)

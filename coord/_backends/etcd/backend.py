@@ -12,6 +12,7 @@ from coord._backends.etcd.address import parse
 from coord._backends.etcd.engine import EtcdEngine
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import ROOT, Layout
+from coord._backends.etcd.report import etcd_report
 from coord._backends.etcd.view import EtcdReader, EtcdView
 from coord._backends.etcd.workers import GatewayWakeups
 from coord._backends.metric_readers import ClientReader
@@ -21,7 +22,6 @@ from coord._client.view import GroupView
 from coord._features.calls.config_writes import Entry, check_prefix
 from coord._features.calls.status import Status
 from coord._features.config_map import ConfigMap
-from coord._member.report import lock_report
 from coord.errors import Unavailable, Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample
@@ -129,26 +129,7 @@ class _EtcdHealth(Health):
     _backend = "etcd"
 
     def _make_report(self, loop: Loop) -> dict[str, Any]:
-        """Build the report from one scan of the group's locks. It lists no sessions, shards or keys.
-
-        Raises Unavailable if etcd does not respond in time.
-        """
-        view = cast(EtcdView, self._caller.view)
-        with view.reading(PROBE_SECONDS) as deadline:
-            answer = view.probe(deadline)
-            now, locks = view.all_locks(deadline)
-        revision = kv.revision_of(answer)
-        return {
-            **lock_report(locks, now),
-            "role": "client",
-            "leader": None,
-            "quorum_ok": True,
-            "applied_index": revision,
-            "commit_index": revision,
-            "revision": revision,
-            "members": [],
-            "node": self._caller.name,
-        }
+        return {**etcd_report(cast(EtcdView, self._caller.view), PROBE_SECONDS), "node": self._caller.name}
 
     def _why_not_ready(self, loop: Loop) -> str:
         view = cast(EtcdView, self._caller.view)

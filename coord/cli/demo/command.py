@@ -9,14 +9,15 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import pairwise
 
 from coord._backends.control.errors import FAILED, OK, CommandError
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION
 from coord.cli.demo.processes import DemoGroup
-from coord.cli.output import BOLD, CYAN, DIM, GREEN, RED, YELLOW, Canvas, style, table
+from coord.cli.demo.screen import DRAW_SECONDS, Screen
+from coord.cli.output import BOLD, CYAN, GREEN, RED, YELLOW, style
 from coord.cli.subparsers import Subparsers
 
 NAMES = ("a", "b", "c")
@@ -26,12 +27,6 @@ LIMIT_SECONDS = 60.0
 _BEFORE_KILL, _BEFORE_RESTART, _AFTER_RESTART = 2.0, 1.5, 1.0
 #: A socket path is limited to 107 bytes. A directory path of this length leaves room for the socket's name.
 _DIRECTORY_BYTES_MAX = 90
-
-#: Seconds between redraws.
-DRAW_SECONDS = 0.1
-_HEADER = ("member", "role", "term", "commit", "applied", "writes", "state hash", "")
-_RIGHT = frozenset(("term", "commit", "applied", "writes"))
-_ROLE_COLOURS = {"leader": f"{BOLD};{GREEN}", "killed": RED, "starting": DIM, "candidate": YELLOW}
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -282,43 +277,3 @@ def _make_directory() -> str:
         return directory
     os.rmdir(directory)
     return tempfile.mkdtemp(prefix="coord-demo-", dir="/tmp")
-
-
-class Screen:
-    """Prints one line per event, with a live status table below if stdout is a terminal that supports redrawing."""
-
-    def __init__(self) -> None:
-        self._started_at = clock()
-        self._canvas = Canvas(sys.stdout)
-        self._rows: Sequence[Sequence[str]] = ()
-        self._footer = ""
-
-    def print_event(self, text: str, colour: str = "") -> None:
-        """Print an event, prefixed with the elapsed time in seconds."""
-        self.print_line(f"{style(f'{clock() - self._started_at:5.1f} s', DIM)}  {style(text, colour)}")
-
-    def print_line(self, text: str = "") -> None:
-        """Print a line without a timestamp."""
-        self._canvas.erase()
-        print(text, flush=True)
-        self._draw()
-
-    def show(self, rows: Sequence[Sequence[str]], footer: str) -> None:
-        """Draw the table below the events."""
-        self._rows, self._footer = rows, footer
-        self._draw()
-
-    def table_lines(self, rows: Sequence[Sequence[str]]) -> list[str]:
-        """Return the lines of the table, with colours."""
-        return [f"  {line}" for line in table(_HEADER, rows, _RIGHT, lambda row: _ROLE_COLOURS.get(row[1], ""))]
-
-    def finish(self, *, erase: bool = False) -> None:
-        """Stop drawing. The last table stays on the screen unless `erase` is set. Idempotent."""
-        if erase:
-            self._canvas.erase()
-        self._canvas.finish()
-        self._rows = ()
-
-    def _draw(self) -> None:
-        if self._rows:
-            self._canvas.draw(["", *self.table_lines(self._rows), "", f"  {style(self._footer, DIM)}"])

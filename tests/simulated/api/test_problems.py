@@ -15,7 +15,7 @@ from coord._features.problems import monitor
 from coord._features.problems.find import find_problems
 from coord._member.problem_kinds import KINDS
 from coord._member.replica import member_of
-from coord.cli import member
+from coord.cli import ok_to_stop
 from support.checkout import ROOT
 
 
@@ -166,13 +166,13 @@ def test_ok_to_stop_does_not_count_a_member_that_answered_just_before(site, monk
         def call(self, operation, timeout=1):
             return {"operations": ["health"]} if operation == "status" else view.group_facts(timeout)
 
-    monkeypatch.setattr(member, "clock", caller_of(leader).loop.clock)
-    monkeypatch.setattr(member.time, "sleep", group.run)
-    assert member._await_fresh_answers(Connection(), follower.name, 10) == 0
+    monkeypatch.setattr(ok_to_stop, "clock", caller_of(leader).loop.clock)
+    monkeypatch.setattr(ok_to_stop.time, "sleep", group.run)
+    assert ok_to_stop._await_fresh_answers(Connection(), follower.name, 10) == 0
     group.pause(victim.name)
     assert view.group_facts(1)["assessment"]["tolerance"] == 1
     with pytest.raises(CommandError, match=f"Member {victim.name} does not respond"):
-        member._await_fresh_answers(Connection(), follower.name, 10)
+        ok_to_stop._await_fresh_answers(Connection(), follower.name, 10)
 
 
 @pytest.mark.parametrize(

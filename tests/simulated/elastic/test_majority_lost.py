@@ -15,7 +15,8 @@ from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.core import Core
 from coord._consensus.storage.promise import PROMISE, load_promise
-from coord._member.elastic.recovery import ListedMembers, Recovery
+from coord._member.elastic.listed_members import ListedMembers
+from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.survivor_scan import SurvivorScan
 from coord.testing.disk import DATA
 from elastic.simulation import ElasticSimulation, Pod

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from coord._backends.postgres.applier import Applier, RowClock
+from coord._backends.postgres.applier import Applier
 from coord._backends.postgres.composer import Composer
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.follower import Follower
+from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.state import LogState
 from coord._member import epoch
 from postgres.memory_database import Database

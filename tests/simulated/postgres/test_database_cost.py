@@ -8,9 +8,10 @@ from unittest import mock
 import pytest
 
 from coord._backends.postgres.applier import Applier
-from coord._backends.postgres.composer import Composer, Rejections
+from coord._backends.postgres.composer import Composer
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.lifecycle import Lifecycle
+from coord._backends.postgres.rejections import Rejections
 from coord._backends.postgres.state import LogState
 from coord._client.lock_request import GRANTED
 from coord._consensus.machine import commands, replies, state_snapshot

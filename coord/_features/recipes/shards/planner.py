@@ -5,10 +5,8 @@ Everything here runs on the loop's thread, except `_check_locks`.
 
 from __future__ import annotations
 
-import hashlib
-import heapq
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -20,6 +18,7 @@ from coord._features.election_term import Term
 from coord._features.hold import requirement
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
 from coord._features.recipes.shards.ownership import ShardSettings, WorkerCandidate
+from coord._features.recipes.shards.plan import plan
 from coord._platform.logs import Log
 from coord.errors import CoordError, LeadershipLost
 
@@ -187,41 +186,3 @@ class Planner(WorkerCandidate):
     def _checked(self, free_in: Term | None) -> None:
         self._free_in, self._checking = free_in, False
         self._wake()
-
-
-def plan(
-    items: Sequence[Item],
-    workers: Iterable[str],
-    previous: Mapping[Item, str],
-    *,
-    rebalance: bool = True,
-    name: str = "",
-) -> dict[Item, str]:
-    """Assign the items evenly to the workers, moving as few items as possible from their `previous` workers.
-
-    The item counts of any two workers differ by at most one. The result is empty if there are no workers.
-    The computation is pure and deterministic.
-
-    rebalance: if false, only items without a live worker are assigned, so the result may be uneven.
-    name: the name of the shard set. It breaks ties, so that many small sets do not all prefer the same worker.
-    """
-    ranked = sorted(workers, key=lambda worker: hashlib.sha256(f"{name}/{worker}".encode()).digest())
-    owned: dict[str, list[Item]] = {worker: [] for worker in ranked}
-    if not owned:
-        return {}
-    free: list[Item] = []
-    for item in items:
-        (owned.get(previous[item], free) if item in previous else free).append(item)
-    if rebalance:
-        share, remainder = divmod(len(items), len(owned))
-        # The remainder stays with the workers that have the most, because each of them then gives up one item less.
-        for rank, kept in enumerate(sorted(owned.values(), key=len, reverse=True)):
-            limit = share + (rank < remainder)
-            free += kept[limit:]
-            del kept[limit:]
-    loads = sorted((len(owned[worker]), rank) for rank, worker in enumerate(ranked))
-    for item in free:
-        load, rank = loads[0]
-        owned[ranked[rank]].append(item)
-        heapq.heapreplace(loads, (load + 1, rank))
-    return {item: worker for worker, kept in owned.items() for item in kept}

@@ -7,6 +7,7 @@ import sys
 from functools import partial
 from typing import Any, Literal
 
+from coord._features.transactions.participants.async_session import AsyncSession
 from coord._features.transactions.participants.asyncpg_driver import Asyncpg, AsyncpgInSQLAlchemy
 from coord._features.transactions.participants.base import BEST_EFFORT, MARKABLE, RECOVERABLE, BestEffort, Participant
 from coord._features.transactions.participants.django import participant_for
@@ -15,7 +16,6 @@ from coord._features.transactions.participants.postgresql_marker import Marked
 from coord._features.transactions.participants.postgresql_prepare import Prepared
 from coord._features.transactions.participants.psycopg_drivers import psycopg_driver
 from coord._features.transactions.participants.sqlalchemy import (
-    AsyncSession,
     SQLAlchemySession,
     binds_of,
     check_sqlalchemy_version,

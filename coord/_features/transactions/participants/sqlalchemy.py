@@ -1,4 +1,4 @@
-"""A SQLAlchemy Session or AsyncSession as a participant.
+"""A SQLAlchemy Session as a participant.
 
 SQLAlchemy's own two-phase commit is not used, because it rolls a prepared transaction back when the Session closes.
 """
@@ -6,12 +6,10 @@ SQLAlchemy's own two-phase commit is not used, because it rolls a prepared trans
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 from typing import Any, cast
 
 from coord._features.transactions.participants.base import RECOVERABLE, MarkableParticipant, Xid, unsupported_version
-from coord._features.transactions.participants.driver import Await
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
 from coord._features.transactions.participants.wrapper import Adapt, Wrapper
 from coord._platform.interrupts import ignoring, reraise_interrupt
@@ -224,22 +222,3 @@ class SQLAlchemySession(Wrapper):
         finally:
             with ignoring(Exception):
                 self._release_driver(False)
-
-
-class AsyncSession:
-    """Wraps a `SQLAlchemySession` participant, just as SQLAlchemy's AsyncSession wraps a Session.
-
-    The participant's methods run on the event loop, in SQLAlchemy's greenlet. Database I/O therefore suspends only the
-    current task.
-    """
-
-    def __init__(self, session: Any, adapt: Adapt, wait: Await) -> None:
-        self._session, self._wait = session, wait
-        self._inner = self._call(SQLAlchemySession, session.sync_session, adapt)
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._inner, name)
-        return partial(self._call, found) if callable(found) else found
-
-    def _call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        return self._wait(self._session.run_sync(lambda session: function(*arguments)))

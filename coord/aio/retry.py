@@ -1,0 +1,31 @@
+"""`run_transaction` for asyncio. The retry rule is in `coord._features.transactions.retry`."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from inspect import isawaitable
+from typing import Any
+
+from coord._features.transactions.retry import TransactionRetries
+from coord._platform.callbacks import check_callable, check_result
+from coord.aio.transactions import DistributedTransaction
+
+
+async def run_transaction(
+    begin: Callable[[], DistributedTransaction], fn: Callable[[DistributedTransaction], Any], attempts: int
+) -> Any:
+    """Implement `Coordinator.run_transaction`. `begin` returns a new transaction."""
+    check_callable(fn, "run_transaction")
+    retries = TransactionRetries(attempts)
+    while True:
+        tx = begin()
+        try:
+            async with tx:
+                result = fn(tx)
+                return check_result(await result if isawaitable(result) else result, "run_transaction")
+        except Exception as error:
+            if (backoff := retries.backoff_after(tx.sync, error)) is None:
+                raise
+        await asyncio.sleep(random.SystemRandom().uniform(0, backoff))

@@ -98,6 +98,7 @@ def test_every_kind_of_read_is_local_and_follows_every_kind_of_change(site):
 
 
 def test_a_renewal_changes_the_remembered_expiry(site):
+    until(caller_of(site.reader).view.group_time, "the cluster time, without which an entry has no expiry")
     site.remember("flags/a")
     site.writer.config.renew("flags/a", 1000)
     assert site.reader.config.entry("flags/a").expires is not None

@@ -271,6 +271,7 @@ SEPARATE = {
     *("Barrier.wait", "DoubleBarrier.enter", "DoubleBarrier.leave", "FenceGuard.sqlite"),
     *("Coordinator.start", "Coordinator.stop"),
     *("open", "connect"),
+    "ScheduleSet.trigger",  # like Job.trigger
     "Job.trigger",  # exempt: it waits for a run in a worker, and not only for the group
 }
 

@@ -53,6 +53,7 @@ class ReplicaStatus:
         assessments: Assessments,
     ) -> None:
         self._assessments = assessments
+        self._first_read_at = math.inf
         self._freshness, self._joining, self._refusals = freshness, joining, refusals
         self._peer_monitor, self._discovery = peer_monitor, discovery
         self._replica = replica
@@ -83,9 +84,10 @@ class ReplicaStatus:
         return is_new or bool(self._refusals.reason or self._refusals.from_other_groups) or not self.lacks_majority()
 
     def is_rejoining(self, now: float) -> bool:
-        """Return whether this member has just restarted, and has yet to learn what it missed."""
+        """Return whether this member has restarted, and reads should still wait until it learns what it missed."""
         freshness = self._freshness
-        is_new = now < freshness.started_at + FIRST_COPY_SECONDS
+        self._first_read_at = min(self._first_read_at, now)  # a long log may have delayed the start
+        is_new = now < self._first_read_at + FIRST_COPY_SECONDS
         return is_new and freshness.recovered_data and freshness.fresh_at == -math.inf and not self._replica.core.lone
 
     def lacks_majority(self) -> bool:

@@ -20,7 +20,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser.set_defaults(func=members)
 
     parser = subparsers.add_parser(
-        "leader", help="print the Raft leader, or exit with 3; for your own elections, use `lock ls`"
+        "leader", help="print the Raft leader, or exit with 3; for your own elections, use `election ls`"
     )
     add_node_arguments(parser)
     parser.set_defaults(func=leader)

@@ -237,7 +237,7 @@ class QueryService:
         replica = self._replica
         if not self._status.is_rejoining(replica.now):
             return self._status.is_loading(replica.now)
-        # A new worker may read its settings only once. A worker that has a session must not stall in a takeover.
+        # A new worker may read its settings only once. A known session need not stall in a takeover.
         has_time = read.query.timeout_ms / 1000 > 2 * FIRST_COPY_SECONDS
         return has_time and read.client.session not in replica.machine.sessions
 

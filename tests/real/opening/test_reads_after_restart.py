@@ -45,6 +45,7 @@ def test_the_first_read_waits_until_the_member_has_caught_up(host, monkeypatch):
     b.stop(0.5)
     monkeypatch.setattr("coord._member.status.FIRST_COPY_SECONDS", MAX_WAIT)
     c.start()
+    replica_of(c).freshness.started_at -= 2 * MAX_WAIT  # as after a slow replay
     with ThreadPoolExecutor() as pool:
         read = pool.submit(c.config.get, "flag")
         until(lambda: read.done() or replica_of(c).service.queries._held)

@@ -137,7 +137,7 @@ class QueuedCallback:
         if is_async(self._fn):
             self._calls.append(partial(self._fn, *arguments))
         elif isawaitable(result := self._fn(*arguments)):
-            self._calls.append(lambda: result)
+            self._calls.append(_call_for(result))
         else:
             return result
         self._pump.wake()
@@ -149,6 +149,17 @@ class QueuedCallback:
 
     def _take(self) -> Call | None:
         return self._calls.popleft() if self._calls and not self._closed else None
+
+
+def _call_for(awaitable: Any) -> Call:
+    """Return a call that yields `awaitable`. If the call is dropped, as when its event loop ends, close `awaitable`."""
+
+    def call() -> Any:
+        finalizer.detach()
+        return awaitable
+
+    finalizer = weakref.finalize(call, discard, awaitable)
+    return call
 
 
 def block_on(

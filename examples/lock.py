@@ -32,7 +32,7 @@ def main() -> None:
         lock = here.lock("reports/nightly", fenced=True)
         with lock as hold:
             print("a holder writes:", write(database, "first", hold.token))
-            print("somebody else meanwhile:", here.lock("reports/nightly", fenced=True).acquire(blocking=False))
+            print("another caller meanwhile:", here.lock("reports/nightly", fenced=True).acquire(blocking=False))
             print("why:", lock.describe().why)
             # A worker that is paused here would still have this token for its next write.
             stale = hold.token

@@ -30,6 +30,8 @@ from coord.transports.socket_paths import ATTACH, find_socket
 if TYPE_CHECKING:
     from coord._backends.settings import Settings
 
+OUTDATED = "This data may be outdated, because the member has lost its leader or is behind it. Run `coord status`."
+
 #: The commands that cannot work on etcd or PostgreSQL, with the reason and the alternative.
 _NEED_MEMBERS = {
     **dict.fromkeys(
@@ -229,10 +231,21 @@ class Selection:
             return InProcessConnection(stored.coordinator)
         with ExitStack() as on_error:
             on_error.callback(client.close)
-            if to := client.call("settings", 10.0 if self.timeout is None else self.timeout).get("moved_to"):
+            timeout = 10.0 if self.timeout is None else self.timeout
+            reported = client.call("settings", timeout)
+            if to := reported.get("moved_to"):
                 complain(closed_warning(to))
+            elif self._is_outdated(client, reported, timeout):
+                complain(OUTDATED)
             on_error.pop_all()
         return client
+
+    def _is_outdated(self, client: ControlClient, settings: dict[str, Any], timeout: float) -> bool:
+        facts = settings.get("health")
+        if self.endpoints:
+            with suppress(CommandError, CoordError):  # a missing warning must not fail the read
+                facts = client.call("health", min(timeout, 1.0))
+        return bool(facts and facts["is_outdated"] and facts["has_joined"] and not facts["is_spare"])
 
 
 def selected(args: argparse.Namespace) -> Selection:

@@ -111,6 +111,7 @@ def _settings(request: ControlRequest, timeout: float) -> dict[str, Any]:
         "later_options": later,
         "registers": replica.registers.paxos is not None,
         "moved_to": replica.machine.move.destination,
+        "health": replica.status.facts(),
         "voters": replica.seeds.voters,
         "expect": replica.seeds.expect,
         "dns": None if replica.seeds.dns is None else str(replica.seeds.dns),

@@ -21,6 +21,7 @@ from unittest import mock
 import coord
 from coord.cli.commands import build_parser
 from coord.cli.main import main
+from coord.cli.selection import OUTDATED
 from support.fork_server import ForkedProcess
 from support.pages import without_load_warnings
 from support.waiting import MAX_WAIT, until
@@ -96,8 +97,13 @@ def output(*arguments: str, stdin: str = "", **more: str) -> str:
     """Run a command that must succeed, and return its stdout."""
     done = run(*arguments, stdin=stdin, **more)
     assert done.returncode == 0, done.stderr
-    assert done.stderr == ""
+    assert _errors_of(done) == ""
     return done.stdout
+
+
+def _errors_of(done):
+    """Return stderr without the warning about old data, which depends on how long a test's outage has lasted."""
+    return done.stderr.removeprefix(f"coord: {OUTDATED}\n")
 
 
 def parsed(*arguments: str) -> Any:
@@ -109,9 +115,10 @@ def error_line(code: int, *arguments: str, stdin: str = "", **more: str) -> str:
     """Run a command that must exit with `code`, and return its single line of stderr."""
     done = run(*arguments, stdin=stdin, **more)
     assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
-    assert len(done.stderr.splitlines()) == 1, done.stderr
-    assert done.stderr.startswith("coord: ")
-    return done.stderr.rstrip("\n")
+    errors = _errors_of(done)
+    assert len(errors.splitlines()) == 1, errors
+    assert errors.startswith("coord: ")
+    return errors.rstrip("\n")
 
 
 def normalized(text: str) -> str:

@@ -126,10 +126,15 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     assert status.startswith("quorum: ") and "quorum NO" in status
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
+    until(lambda: "may be outdated" in run("get", "k", *trio.at(survivor)).stderr, "a warning", interval=0.5)
+    assert "may be outdated" in run("job", "ls", *trio.at(survivor)).stderr
+    remote = "--endpoints", f"ipc://{workdir}/{survivor}.sock", "--group", "trio"
+    until(lambda: "may be outdated" in run("get", "k", *remote).stderr, "a warning from a client")
 
     trio.start(other)
     trio.leader(survivor, other)
     assert output("get", "k", "--linearizable", *trio.at(survivor)) == "kept\n"
+    until(lambda: not run("get", "k", *trio.at(survivor)).stderr, "the end of the warning")
     trio.start(leader)
     assert output("get", "k", "--linearizable", *trio.at(leader)) == "kept\n"
 

@@ -331,6 +331,18 @@ def test_a_run_does_not_affect_an_item_that_was_removed_and_added_again(single, 
     assert dues(single) == [2, 2]
 
 
+def test_an_ignored_edit_is_logged_but_a_retry_is_not(single, caplog):
+    items = declare(single)
+    items.set("a", moment(NOON))
+    single.run_until(NOON + 5)
+    items.set("a", moment(NOON))
+    assert "keeps its timetable" not in logged(caplog)
+    items.set("a", HOUR)
+    items.set("a", moment(NOON))
+    assert items.items()["a"].when == HOUR
+    assert "keeps its timetable" in logged(caplog)
+
+
 def test_runs_that_wait_for_a_hung_run_are_reported(single, caplog):
     items = declare(single, lambda run: single.group.run(HOUR), max_running=1)
     items.set("a", moment(NOON))

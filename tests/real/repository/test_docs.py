@@ -173,7 +173,8 @@ asyncio.run(serve())
 
 def test_the_code_for_asyncio(workdir: Path) -> None:
     lifespan, shards = blocks(read("asyncio"))
-    assert forked_output(shards, workdir) == "{0: 'node'}\n1\n"
+    for position in (1, 2):  # the second run continues from the checkpoint
+        assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))
     assert (
         forked_output(SERVE.format(code=lifespan.replace("/var/lib/app/coord", str(workdir / "d"))), workdir)
         == "1\n2\n"

@@ -571,7 +571,7 @@ class Loop:
         self.lag = lag
         self.engine.counters.record_lag(lag)
         if lag > _LATE_SECONDS:
-            cause = "the application holds the GIL or the CPU is overloaded"
+            cause = "the application holds the GIL, the CPU is overloaded, or the process was paused"
             if self._worked > lag / 2:
                 cause = f"the last iteration took {self._worked:.2f} s (for example to replay a long log), or {cause}"
             # A shorter delay costs no lock, and shows in the metrics.

@@ -162,7 +162,7 @@ class GroupView(Protocol):
         ...
 
     def is_ready(self) -> bool:
-        """Return whether a leader is known and `config` has caught up at least once. Runs on the loop thread."""
+        """Return whether a leader is known and `config` has caught up at least once. Any thread may call this."""
         ...
 
     def lacks_majority(self) -> bool:

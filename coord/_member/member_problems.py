@@ -125,7 +125,7 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
         text = f"Member {name!r} has no known leader, because its handshakes fail; {facts['key_failure']}."
         return Problem("refused", name, text, _of_member(name, WRONG_KEY, facts).remedy, CRITICAL, HOST)
     if not facts["has_joined"]:
-        remedy = "Start the other members with the same settings, and check the network."
+        remedy = "For a new group, start the other members with the same settings, and check the network."
     elif facts["lacks_majority"]:
         remedy = _LOST_MAJORITY
     else:

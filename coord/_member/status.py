@@ -177,9 +177,11 @@ class ReplicaStatus:
         """Explain why there is no known leader, listing unresponsive members, connection failures and rejections."""
         if why := self._discovery.why():
             return why
-        silent = self.silent_members()
-        why = f"there is no response from {', '.join(silent)}" if silent else "an election is in progress"
-        return "; ".join([why, *self._denials()[:1], *list(self._refusals.from_other_groups.values())[:1]])
+        refusals = self._refusals.from_other_groups.copy()
+        reasons = [*self._denials()[:1], *list(refusals.values())[:1]]
+        if silent := [name for name in self.silent_members() if name not in refusals]:
+            reasons.insert(0, f"there is no response from {', '.join(silent)}")
+        return "; ".join(reasons) or "an election is in progress"
 
     def _denials(self) -> list[str]:
         return [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.copy().items()]

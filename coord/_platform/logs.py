@@ -91,7 +91,7 @@ class Log:
     ) -> None:
         logger = self._logger
         if not logger.isEnabledFor(level):
-            if logger.disabled and level >= logging.WARNING:
+            if logger.disabled and level >= max(logging.WARNING, logger.getEffectiveLevel()):
                 _report_disabled()
             return
         file, line, function = _call_site()

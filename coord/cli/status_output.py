@@ -142,6 +142,12 @@ def election_lines(status: Mapping[str, Any]) -> list[str]:
     lines = ["", *table(_ELECTION_HEADER, rows)]
     if unlisted := status["election_count"] - len(rows):
         lines.append(f"and {unlisted} more")
+    is_delayed = any(election["queue"] and not election["holders"] for election in status["elections"])
+    if is_delayed and not any(problem.kind in ("delayed", "moved") for problem in problems_in(status)):
+        lines += [
+            "",
+            "After a leader is lost, the candidates wait for its lock-delay. `coord lock ls` shows the time left.",
+        ]
     return lines
 
 

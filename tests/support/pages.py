@@ -20,7 +20,7 @@ DOCS = ROOT / "docs"
 PAGES = {path.stem: path for path in sorted(DOCS.rglob("*.md"))}
 #: Warnings that coord logs when other processes starve it of CPU time.
 _BUSY = re.compile(
-    r".*: (the background thread woke [\d.]+ s late, .*the application holds the GIL or the CPU is overloaded\."
+    r".*: (the background thread woke [\d.]+ s late, .*the application holds the GIL.*\."
     r"|(still )?cannot use its group: .*|its group is available again\.)\n?"
 )
 

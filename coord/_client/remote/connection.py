@@ -309,7 +309,9 @@ class MemberConnection:
             self._detach("the member joined a group", first=address)
             self.identity = self.identity._replace(fingerprint=0)
             return
-        if self._owner.counters.dropped(error.reason):
+        # While this client's member waits to be added, the other members are expected to have another group number.
+        is_joining = error.reason == "cluster" and not self.identity.group_number
+        if not is_joining and self._owner.counters.dropped(error.reason):
             _log.warning("%s: dropped a frame: %s (only the first occurrence is logged)", self.identity.name, error)
         if error.reason == "cluster":
             if address == self.selector.attached_address:

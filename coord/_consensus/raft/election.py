@@ -112,7 +112,7 @@ def timed_out(core: RaftState) -> None:
     else:
         core.become_pre_candidate(
             f"the leader's process {core.election.peer_status}"
-            if core.election.fast_rounds
+            if core.election.fast_rounds and core.election.peer_status
             else "heard no leader in time"
         )
     core.election.attempts += 1

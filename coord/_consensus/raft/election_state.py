@@ -25,7 +25,7 @@ class ElectionState:
 
     #: How many more campaigns use a shortened timeout, because the leader's process is known to be gone.
     fast_rounds: int = 0
-    #: What happened to that process, as text for the log.
+    #: What happened to that process, as text for the log. It is empty once another leader has been elected.
     peer_status: str = "is gone"
 
     #: How many pre-votes the group's first leader needs, or 0. See `InitialState.expect`.
@@ -38,3 +38,4 @@ class ElectionState:
         self.attempts = 0
         self.vetoes = 0
         self.needed = False
+        self.peer_status = ""

@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
@@ -53,6 +54,15 @@ _OWNERS_MAX = 1024
 _RETRY_HEARTBEATS = 4
 #: Seconds between announcements of this member's process to the others, some of which may have restarted since.
 _ANNOUNCE_SECONDS = 5.0
+
+
+@dataclass(slots=True)
+class _Closing:
+    """The attempts to close a dead owner's session."""
+
+    next_attempt_at: float
+    give_up_at: float
+    is_logged: bool = False
 
 
 class _Neighbour(NamedTuple):
@@ -99,8 +109,8 @@ class DeadOwners:
         self._announcement: tuple[int, int, str] | None = None
         self._own_session: Callable[[], int] = int
         self._announced_session, self._announce_at = 0, 0.0
-        #: The time to give up and the time of the next attempt, by (owner, session). Session 0 matches any session.
-        self._owners: dict[tuple[str, int], list[float]] = {}
+        #: By (owner, session). Session 0 matches any session.
+        self._owners: dict[tuple[str, int], _Closing] = {}
         self._polled_at = -math.inf
         #: When `poll` must be called, even if the member has no other work.
         self.due = math.inf
@@ -292,7 +302,7 @@ class DeadOwners:
         """End the session of `owner`, whose process has died. If other processes may use the same owner name, pass
         `session` to end only that session."""
         now = self._replica.now
-        self._owners.setdefault((owner, session), [now + _RETRY_SECONDS, max(now, not_before)])
+        self._owners.setdefault((owner, session), _Closing(max(now, not_before), now + _RETRY_SECONDS))
         if len(self._owners) > _OWNERS_MAX:
             del self._owners[next(iter(self._owners))]
         self._close_sessions()
@@ -327,13 +337,15 @@ class DeadOwners:
         now = replica.now
         if replica.core.leader is None:
             return
-        for (owner, only), times in list(self._owners.items()):
+        for (owner, only), closing in list(self._owners.items()):
             session = self._session_of(owner, only)
-            if session and now >= times[1]:
-                times[1] = now + _RETRY_HEARTBEATS * replica.options.heartbeat
-                _log.info("%s: ending the session of %s because its process has died", replica.identity.name, owner)
+            if session and now >= closing.next_attempt_at:
+                closing.next_attempt_at = now + _RETRY_HEARTBEATS * replica.options.heartbeat
+                log = _log.debug if closing.is_logged else _log.info
+                log("%s: ending the session of %s because its process has died", replica.identity.name, owner)
+                closing.is_logged = True
                 replica.outbox.add(encode_entry(commands.close_dead_session(session)))
-            elif now >= times[0]:
+            elif now >= closing.give_up_at:
                 del self._owners[owner, only]
 
 

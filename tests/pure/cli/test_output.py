@@ -9,6 +9,7 @@ import pytest
 
 from coord.cli.config import print_entry
 from coord.cli.output import complain, cut, print_json, printable, show_value, table
+from coord.cli.status_output import election_lines
 
 
 def test_a_table_has_columns_as_wide_as_they_need_be() -> None:
@@ -58,3 +59,11 @@ def test_a_value_is_escaped_for_a_terminal(
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     print_entry(argparse.Namespace(output="table", json=False), {"value": value})
     assert capsys.readouterr().out == "a\\x1b[2J\\r\n\tb\n"
+
+
+def test_an_election_with_candidates_and_no_leader_names_the_lock_delay():
+    election = {"name": "beat", "holders": [], "queue": [{"owner": "web"}], "queue_count": 1}
+    status = {"elections": [election], "election_count": 1}
+    assert "wait for its lock-delay" in election_lines(status)[-1]
+    election.update(queue=[], queue_count=0)
+    assert "lock-delay" not in election_lines(status)[-1]

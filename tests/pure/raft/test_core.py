@@ -150,6 +150,18 @@ def test_with_slow_answers_the_hurry_after_a_leaders_death_ends() -> None:
     assert all(wait >= low for wait in waits[-4:])
 
 
+def test_a_later_election_is_not_blamed_on_an_earlier_leaders_death():
+    member = Member("b", "abc")
+    member.receive("a", Heartbeat(1, 0, 1))
+    member.core.peer_gone(member.now, "a")
+    member.time_out()
+    assert member.core.reason == "the leader's process is gone"
+    member.receive("c", Heartbeat(2, 0, 1))
+    member.core.become_follower(3, None, "a is in a newer term")
+    member.time_out()
+    assert member.core.reason == "heard no leader in time"
+
+
 def test_a_late_message_of_an_older_stream_does_not_make_the_leader_forget_the_newest() -> None:
     leader = Member("a", "abc").lead()
     entries = [encode_entry(b"x"), encode_entry(b"y")]

@@ -116,6 +116,21 @@ def test_a_member_with_a_wiped_disk(nodes: Nodes) -> None:
     assert b.config.get("k", linearizable=True, timeout=MAX_WAIT) == 3
 
 
+def test_a_corrupt_log_is_not_blamed_on_the_disk(tmp_path):
+    options = coord.Options(wal_segment_bytes=64 << 10)
+    with coord.Node(data_dir=tmp_path, options=options, registry=None) as node:
+        for value in ("corrupt me", "second", "third"):
+            node.config.put("k", value, timeout=MAX_WAIT)
+    for path in tmp_path.rglob("*"):
+        if path.is_file() and b"corrupt me" in (data := path.read_bytes()):
+            path.write_bytes(data.replace(b"corrupt me", b"corrupted!"))
+    with (
+        pytest.raises(coord.StorageError, match=r"because its data is corrupt.*COORD_JOIN=1"),
+        coord.Node(data_dir=tmp_path, options=options, registry=None) as node,
+    ):
+        node.config.put("k", 1, timeout=MAX_WAIT)
+
+
 def test_a_volatile_voter_that_restarts_is_another_member(nodes: Nodes) -> None:
     """It replaces its previous incarnation, once that has been unresponsive for long enough."""
     a, b = nodes.start("a", "b")

@@ -105,6 +105,7 @@ def test_the_lag_warning_names_the_likely_cause(lowered_by, monkeypatch, works, 
     assert line.startswith(
         f"stand: the background thread woke 1.00 s late, which can cost locks. Likely cause: {cause}"
     )
+    assert line.endswith("or the process was paused.")
 
 
 def test_requests_in_flight_are_counted():

@@ -290,6 +290,21 @@ def test_without_a_majority_a_change_has_no_effect(durable: Group, directory: st
     durable.leader().config["k"] = 2
 
 
+def test_a_host_that_waits_to_be_added_reports_only_that(durable, directory, caplog):
+    peers = {**durable.peers, "d": address(directory, "d")}
+    settings = {"data_dir": f"{directory}/d.new", "bind": peers["d"], "peers": peers, "registry": None}
+    with coord.open(name="d", join=True, timeout=MAX_WAIT, **settings) as here:
+        until(lambda: here._caller.running_loop().engine.connection.foreign_addresses, "a search for another member")
+
+        def reason():
+            with pytest.raises(coord.CoordError) as caught:
+                here.config.put("k", 2, timeout=1)
+            return str(caught.value)
+
+        until(lambda: "coord member add" in (text := reason()) and "no response" not in text, "only the refusal")
+    assert not [line for line in caplog.messages if "only the first occurrence" in line]
+
+
 def refused(members: Group, name: str, place: str, **arguments: object) -> str:
     """Start an empty node in `place` with `members` as its peers, and return the error that it gets."""
     node = PartitionableNode(

@@ -250,9 +250,14 @@ from coord._platform import logs
 log = logs.Log("coord.host")
 logging.config.dictConfig({"version": 1})
 logging.basicConfig(stream=sys.stdout)
-log.warning("first")
-log.warning("second")
+logging.getLogger("coord.host").setLevel(logging.ERROR)
+log.warning("unwanted")
+logs.flush(30)
+print("quiet")
+log.error("first")
+log.error("second")
 logs.flush(30)
 """
-    (line,) = script(directory, source).splitlines()
+    quiet, line = script(directory, source).splitlines()
+    assert quiet == "quiet"
     assert "disable_existing_loggers=False" in line

@@ -1,9 +1,12 @@
 """A group's only member skips heartbeats while it is idle, and nothing happens later because of that."""
 
+from unittest import mock
+
 import pytest
 
 from coord import Options
 from coord._client.remote.subscriptions import BEGINNING
+from coord._member.clients import dead_owners
 from remote import simulation
 
 OPTIONS = Options()
@@ -58,6 +61,17 @@ def test_a_dead_worker_does_not_keep_the_member_awake(host):
     host.run(2)
     assert host.session not in host.member.machine.sessions
     assert host.wake_ups() < 2.2
+
+
+def test_a_death_is_logged_once_while_its_session_cannot_be_closed(host, monkeypatch):
+    log = mock.Mock()
+    proposals = []
+    monkeypatch.setattr(dead_owners, "_log", log)
+    monkeypatch.setattr(type(host.member.outbox), "add", lambda outbox, entry: proposals.append(entry))
+    host.member.service.dead_owners.add(host.member.machine.sessions[host.session].owner)
+    host.run(3)
+    assert len(proposals) > 2
+    assert log.info.call_count == 1
 
 
 @pytest.mark.parametrize("phase", PHASES)

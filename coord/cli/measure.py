@@ -148,7 +148,8 @@ def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeou
             client.config.revision  # noqa: B018  # reading the property queries the member
             times.append(clock() - before)
         if client.home != name:
-            return ProbeResult(None, f"it does not serve clients at {address}, and {client.home!r} answered instead")
+            cause = "An unhealthy or refused member passes its clients on. If it is healthy, its address is wrong"
+            return ProbeResult(None, f"it was asked at {address}, but {client.home!r} answered instead. {cause}")
         return ProbeResult(max(times), group_number=int(client.status().cluster_id[16:], 16))
     except CoordError as error:
         return ProbeResult(None, str(error))

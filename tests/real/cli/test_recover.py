@@ -476,7 +476,8 @@ DOCUMENT = read("recovery")
 
 @pytest.mark.slow
 def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start_node: StartNode) -> None:
-    save, compare, recover, grow, restore = blocks(DOCUMENT, "sh")
+    # test_backup_steps.py runs the restore on one machine.
+    save, compare, recover, grow, _, restore = blocks(DOCUMENT, "sh")
     addresses = {name: f"tcp://127.0.0.1:{free_port()}" for name in NAMES}
     peers = ",".join(f"{name}={address}" for name, address in addresses.items())
     documented = {name: f"tcp://10.0.0.{number}:7400" for number, name in enumerate(NAMES, 1)}
@@ -504,7 +505,7 @@ def test_the_commands_of_the_documentation_run_in_its_order(workdir: Path, start
     at_c = ("--data-dir", str(workdir / "data" / "c"))
     wait_for_leader(*at_c)
     output("put", "k", "v", *at_c)
-    assert "confirmed by a quorum" in do(save)
+    assert "confirmed by a quorum" in do(save.replace("-d shared", "-d data/c"))
     assert do(compare).endswith("group orders: equal\n")
     # So that all it has is known to it as well: the last thing it hears is no write.
     output("get", "k", "--linearizable", *at_c)

@@ -33,9 +33,9 @@ NAMED = {
     ("CoordElectionNoLeader", HOOK_ELECTION),
     ("CoordLockHeldTooLong", LOCK),
 }
-#: The other alerts, with their `node` label if they have one.
-UNNAMED = {
-    ("CoordHookErrors", "b"),
+#: The other alerts, with their `name` or else their `node` label if they have one.
+OTHERS = {
+    ("CoordHookErrors", HOOK_ELECTION),
     ("CoordLocksLost", "b"),
     ("CoordWritesGivenUp", "c"),
     ("CoordTransactionInDoubt", ""),
@@ -157,7 +157,7 @@ def test_faults_in_workers_fire_their_alerts_and_no_others(deployment, tmp_path)
     start_healthy_activity(deployment)
     prepare_faults(deployment)
     provoke_faults(deployment, tmp_path)
-    expected = sorted(NAMED | UNNAMED)
+    expected = sorted(NAMED | OTHERS)
     for alert in expected:
         until(lambda alert=alert: alert in deployment.fired(), f"{alert} fires")
     for alert, name in NAMED:

@@ -75,7 +75,6 @@ def interrupt(action, done, depth):
         return on_line
 
     before = sys.gettrace()
-    gc.disable()  # the release must not depend on the collector
     sys.settrace(on_call)
     try:
         action()
@@ -83,10 +82,12 @@ def interrupt(action, done, depth):
         pass
     finally:
         sys.settrace(before)
-        gc.enable()
     return raised[0] if raised else None
 
 
+# The release must not depend on the collector. Also, CPython fails to warn about an unawaited coroutine if it collects
+# that coroutine inside a named tuple's constructor, which has no builtins.
+@without_collections()
 def check_every_line(here, name, action, depth=None):
     caller, done = caller_of(here), {}
     engine = caller.running_loop().engine
@@ -107,6 +108,7 @@ def check_every_line(here, name, action, depth=None):
         until(is_free, f"a free lock after {error}", interval=0.001)
         assert not caller.jobs.threads and not caller.jobs.executing, error
         assert not blocks.of_lock((caller, name)) and not blocks.in_tasks.get((caller, name)), error
+        gc.collect(0)
         action()
     assert sum(map(len, done.values())) > 50
     gc.collect()  # while the warning filter applies

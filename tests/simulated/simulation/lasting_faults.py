@@ -57,6 +57,9 @@ class LastingFaults(GroupSimulation):
             elif self.timeline.now - committed_at >= OUTAGE_SECONDS:
                 self._check_outage()
         self._is_lasting = False
+        # The outage can leave hundreds of entries to replicate. If each takes its own message, and the network reorders
+        # them, the leader resends most of each window. The recovery's deadline still applies.
+        self.events_max *= 2
         super()._begin_recovery()
 
     def _pass_second(self):

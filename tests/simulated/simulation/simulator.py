@@ -140,6 +140,7 @@ class GroupSimulation(Simulation):
             trace=trace,
         )
         self.calm = False
+        self.events_max = _EVENTS_MAX
         #: More events than this within one `_LOOK_EVERY` count as a busy loop.
         self.step_events_max = _EVENTS_MAX
         #: The latest place of each member name.
@@ -251,7 +252,7 @@ class GroupSimulation(Simulation):
         return (ttl + knobs.lock_delay + 1.0) / min(knobs.rates) if knobs.lock_clients else 0.0
 
     def _advance(self, until: float) -> None:
-        if not self.timeline.run(until, min(_EVENTS_MAX, self.timeline.count + self.step_events_max)):
+        if not self.timeline.run(until, min(self.events_max, self.timeline.count + self.step_events_max)):
             raise Stuck(
                 f"{self.timeline.count} events by {self.timeline.now:.4f}: they never end{self._describe_all()}"
             )

@@ -9,7 +9,8 @@ import pytest
 
 import coord
 from cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
-from support.waiting import until
+from coord.cli.measure import probe_members
+from support.waiting import MAX_WAIT, until
 
 
 @pytest.fixture(scope="module")
@@ -71,6 +72,13 @@ def test_an_unacknowledged_write_has_an_unknown_outcome(trio: Trio) -> None:
             trio.nodes[name].process.send_signal(signal.SIGCONT)
     assert done.returncode == 5
     assert "check whether the request took effect" in done.stderr
+
+
+def test_a_probe_that_another_member_answers_names_both_causes(trio, shared_workdir):
+    trio.leader()
+    problem = probe_members({"x": f"ipc://{shared_workdir}/a.sock"}, "trio", None, MAX_WAIT)["x"].problem
+    assert "unhealthy or refused" in problem
+    assert "address is wrong" in problem
 
 
 def history(trio: Trio, name: str) -> list[tuple[int, str, str]]:

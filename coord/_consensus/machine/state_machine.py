@@ -77,6 +77,7 @@ class Machine(SharedState):
         """
         super().__init__(Limits() if limits is None else limits, ChangeHistory(history_revisions, history_bytes))
         #: The index of the last applied entry. It is updated together with the state, on one thread (pitfall 44).
+        #: It changes last, because a thread that has seen an index expects to read that entry's writes.
         self.applied_index = 0
         #: Index of the entry that set the limits, 0 before the first.
         self.limits_index = 0
@@ -175,14 +176,15 @@ class Machine(SharedState):
         raises, and changes only the applied index and the clock. `index` must directly follow `applied_index`.
         """
         assert index == self.applied_index + 1, f"entry {index} does not directly follow {self.applied_index}"
-        self.applied_index = index
         if time > self.clock.now:
             self.clock.advance(time)
+        outcome = None
         if payload[:2] == _PUT_PREFIX and len(payload) <= self._plain_bytes:
             outcome = self._put_plain(index, payload)
-            if outcome is not None:
-                return outcome
-        return self._apply_any(index, term, payload)
+        if outcome is None:
+            outcome = self._apply_any(index, term, payload)
+        self.applied_index = index
+        return outcome
 
     def replay(self, runs: Iterable[tuple[int, int, Iterable[bytes]]]) -> None:
         """Apply a series of entries without returning replies or recording changes. This is twice as fast as `apply`.
@@ -462,11 +464,11 @@ class Machine(SharedState):
         self.session_table = state.sessions
         self.clock = ClusterClock(state.time)
         self.limits, self.limits_index = state.limits, state.limits_index
-        self.applied_index = state.index
         self.store.become(state.store)
         self.locks.become(state.locks)
         self.transactions, self.roster = state.transactions, state.roster
         self._set_move(state.move)
+        self.applied_index = state.index
 
 
 def is_plain_put(payload: bytes) -> bool:

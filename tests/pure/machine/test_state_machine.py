@@ -13,6 +13,7 @@ from coord._consensus.machine.commands import ABSENT, WINDOW
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
 from coord._consensus.machine.sessions import CLOSED, ENDED_MAX, EXPIRED, OPENED, REPLY_VALUE_BYTES_MAX, SUPERSEDED
 from coord._consensus.machine.state_machine import TICK_KEYS_MAX, Machine
+from support.interruptions import at_line
 
 A, B = 7, 8
 TERM = 3
@@ -485,3 +486,30 @@ def test_replacing_limits_is_conditional_on_the_current_limits(group: Group) -> 
     # A late duplicate of the first.
     group.apply(first)
     assert (group.machine.limits, group.machine.limits_index) == (Limits(keys=2), 4)
+
+
+@pytest.mark.parametrize("change", ["put", "transaction", "snapshot"])
+def test_a_thread_that_sees_an_applied_index_also_sees_its_write(change):
+    """A read with `min_revision` checks the index and reads the key on the caller's thread."""
+    ahead = Group()
+    ahead.open(A)
+    ahead.put(A, "k")
+
+    def read_at(line):
+        group = Group()
+        group.open(A)
+        calls = {
+            "put": lambda: group.put(A, "k"),
+            "transaction": lambda: group.transaction(A, [], [commands.put_operation("k", b"v")]),
+            "snapshot": lambda: group.machine.restore(ahead.machine.capture().chunks()),
+        }
+
+        def read():
+            assert group.index < ahead.index or group.machine.store.value("k") == b"v"
+
+        return at_line(line, read, calls[change], Machine.install if change == "snapshot" else Machine.apply)
+
+    line = 0
+    while read_at(line):
+        line += 1
+    assert line > 10

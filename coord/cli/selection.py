@@ -245,7 +245,10 @@ class Selection:
         if self.endpoints:
             with suppress(CommandError, CoordError):  # a missing warning must not fail the read
                 facts = client.call("health", min(timeout, 1.0))
-        return bool(facts and facts["is_outdated"] and facts["has_joined"] and not facts["is_spare"])
+        if not facts or not facts["has_joined"] or facts["is_spare"]:
+            return False
+        # A member that has just restarted does not know the age of its data.
+        return bool(facts["is_outdated"] or facts["lacks_majority"])
 
 
 def selected(args: argparse.Namespace) -> Selection:

@@ -135,6 +135,9 @@ def test_without_a_quorum_and_back(workdir: Path, start_node: StartNode) -> None
     # Its own copy is there to read all the same.
     assert output("get", "k", *trio.at(survivor)) == "kept\n"
     until(lambda: "may be outdated" in run("get", "k", *trio.at(survivor)).stderr, "a warning", interval=0.5)
+    # A restarted member does not know the age of its data.
+    trio.nodes[survivor].end(signal.SIGKILL)
+    trio.start(survivor)
     assert "may be outdated" in run("job", "ls", *trio.at(survivor)).stderr
     remote = "--endpoints", f"ipc://{workdir}/{survivor}.sock", "--group", "trio"
     until(lambda: "may be outdated" in run("get", "k", *remote).stderr, "a warning from a client")

@@ -93,6 +93,22 @@ def test_a_single_run_is_deleted_and_remembered(here, fork, name):
     assert runs[3:] == [("early", FUTURE, True)]
 
 
+def test_a_forgotten_run_is_repeated_only_on_request(here, fork, name):
+    runs = []
+    reports = here.schedule_set(name)(lambda item, due: runs.append(due))
+    fork(in_parent=here.stop)
+    reports.pause()  # only triggers run the item, even at midnight
+    reports.set("a", "0 0 * * *")
+    dues = [datetime(2020, 1, day, tzinfo=timezone.utc) for day in range(1, 5)]
+    for due in dues:
+        reports.trigger("a", due=due, timeout=MAX_WAIT)
+    assert reports.trigger("a", due=dues[-2], timeout=MAX_WAIT).outcome == "done"
+    with pytest.raises(coord.ConfigurationError, match="may already have succeeded"):
+        reports.trigger("a", due=dues[0], timeout=MAX_WAIT)
+    reports.trigger("a", due=dues[0], again=True, timeout=MAX_WAIT)
+    assert runs == [*dues, dues[0]]
+
+
 @pytest.mark.slow
 def test_a_recurring_item_runs_until_it_is_edited(here, name):
     runs = []

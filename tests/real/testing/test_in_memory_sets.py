@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import datetime, timezone
 
 import pytest
 
@@ -62,19 +61,3 @@ def test_an_async_item_runs_on_the_event_loop_of_the_test(tmp_path):
 
     with in_memory(here):
         asyncio.run(main())
-
-
-def test_a_forgotten_run_is_repeated_only_on_request(tmp_path):
-    here = coord.from_env(data_dir=tmp_path)
-    runs = []
-    reports = here.schedule_set("reports")(lambda item, due: runs.append(due))
-    dues = [datetime(2020, 1, day, tzinfo=timezone.utc) for day in range(1, 5)]
-    with in_memory(here):
-        reports.set("a", "0 0 * * *")
-        for due in dues:
-            reports.trigger("a", due=due)
-        assert reports.trigger("a", due=dues[-2]).outcome == "done"
-        with pytest.raises(coord.ConfigurationError, match="may already have succeeded"):
-            reports.trigger("a", due=dues[0])
-        reports.trigger("a", due=dues[0], again=True)
-    assert runs == [*dues, dues[0]]

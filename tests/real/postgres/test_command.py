@@ -10,6 +10,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
+import psycopg
 import pytest
 
 from cli.harness import Process, environment, error_line, output, parsed, run, run_forked
@@ -17,6 +18,7 @@ from coord.cli.main import main
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 from transactions.databases import program
+from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 
 PASSWORD = "s3cr3t-pa55"
 
@@ -197,6 +199,18 @@ def test_a_single_attempt_waits_for_a_recovery(at, group, connect, postgres):
     postgres.ask(f"UPDATE coord.log SET wall = wall WHERE group_name = '{group}'", "one")
     done = run_forked("lock", "run", "report", "--timeout", "0", *at, "--", "echo", "ran")
     assert (done.returncode, done.stdout) == (0, "ran\n"), done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(PGBOUNCER is None, reason=PGBOUNCER_MISSING)
+def test_a_full_pool_is_named_as_a_cause(postgres):
+    with PgBouncer(postgres.port, defaults=True) as pooler, ExitStack() as connections:
+        url = f"postgresql://app@127.0.0.1:{pooler.port}/one"
+        for _ in range(20):
+            connections.enter_context(psycopg.connect(url)).execute("SELECT 1")
+        done = run("status", "--endpoints", f"{url}?connect_timeout=2")
+    assert done.returncode
+    assert "its pool is full" in done.stderr
 
 
 def test_an_empty_default_group_is_reported(postgres, url, empty_database, capsys, monkeypatch):

@@ -9,6 +9,7 @@ import pytest
 import coord
 from coord._consensus.wire.job_items import ITEM
 from coord._features.calls.caller import caller_of
+from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
@@ -351,6 +352,20 @@ def test_runs_that_wait_for_a_hung_run_are_reported(single, caplog):
     assert "wait for a slot" not in logged(caplog)
     single.run_until(NOON + 8)
     assert "1 runs that wait for a slot" in logged(caplog)
+
+
+def test_an_outage_is_not_blamed_on_max_running(single, caplog):
+    caller = caller_of(single["a"])
+    check_outage = OutageMonitor(caller.loop, caller.view)  # a simulated loop runs no periodic tasks
+    items = declare(single)
+    items.set("a", 30)
+    single.run_until(NOON + 2)
+    single.drop_frames("a")
+    for second in range(3, 100):
+        single.run_until(NOON + second)
+        check_outage()
+    assert "cannot use its group" in logged(caplog)
+    assert "max_running" not in logged(caplog)
 
 
 def test_the_hung_threads_of_a_set_are_limited(single, monkeypatch, caplog):

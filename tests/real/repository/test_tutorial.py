@@ -52,6 +52,7 @@ class Reader:
         for line in self._shell.stdout:
             if line.strip() == DONE:
                 return "".join(said)
+            print(line, end="")  # pytest shows this after a failure
             said.append(line)
         raise AssertionError(f"the shell has ended: {said}")
 
@@ -103,7 +104,7 @@ def test_the_tutorial_works_as_written(reader: Reader) -> None:
     reader.sees("reports.txt", 3)
     shown = reader.types(look)
     pattern = re.sub(r"[\d:]+", r"[\\d:]+", blocks(page, "text")[0])
-    assert re.match(pattern, shown), shown
+    assert re.search(f"^{pattern}", shown, re.MULTILINE), shown
     until(lambda: re.search(r"^reports .* succeeded ", reader.types(list_runs), re.MULTILINE), "a run is listed")
     reader.types(kill)
     done = len(reader.sees("reports.txt", 1))
@@ -117,7 +118,9 @@ def test_the_tutorial_works_as_written(reader: Reader) -> None:
     reader.types(power_off)
     done = len(reader.sees("machines.txt", 1))
     reader.sees("machines.txt", done + 1)
-    restarted = reader.types(power_on + "echo $!").split()[-1]
+    # The process ID goes to a file, because the workers' warnings share the shell's output.
+    reader.types(power_on + "echo $! > restarted.txt")
+    restarted = int((reader.workdir / "restarted.txt").read_text())
     # One worker is preferred for all runs, and it need not be the restarted one.
     until(lambda: re.search(rf"\b[abc]-{restarted}\b", reader.types("coord job show reports -d a")), "it serves again")
     reader.types(end_machines)

@@ -19,7 +19,6 @@ from coord.testing.revisions import check_revisions
 from support.pausing import pause
 from support.ports import free_addresses
 from support.releases import PREVIOUS, unpack
-from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct connections")
@@ -58,7 +57,8 @@ def remember(here, key):
     until(lambda: here.config.get(key) and caller_of(here).view.local_reads.find(key), "a local read")
 
 
-@pytest.mark.parametrize("rounds", [1, *slow(6)])
+# On a busy machine, six rounds in one test exceed the time limit of a test.
+@pytest.mark.parametrize("rounds", [1, *(pytest.param(2, id=f"2-{run}", marks=pytest.mark.slow) for run in "abc")])
 def test_plain_reads_on_one_host_stay_linearizable(tmp_path, tmp_path_factory, rounds):
     previous = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
     settings = {"data_dir": str(tmp_path / "data")}

@@ -51,8 +51,8 @@ def test_a_logged_traceback_is_shown():
 
 def collected(*options: str) -> list[str]:
     paths = ("tests/pure/test_errors.py", "tests/real/processes", "tests/real/conformance/test_health.py")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "no:cacheprovider", *options, *paths]
-    output = subprocess.check_output(command, cwd=ROOT, text=True, timeout=LONG_WAIT)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--assert=plain", "-p", "no:cacheprovider"]
+    output = subprocess.check_output([*command, *options, *paths], cwd=ROOT, text=True, timeout=LONG_WAIT)
     return [line for line in output.splitlines() if "::" in line]
 
 

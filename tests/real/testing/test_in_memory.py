@@ -137,7 +137,7 @@ def test_the_documented_setup(runner, tmp_path):
             (tmp_path / block.split()[1]).write_text(block)
     (tmp_path / "settings.py").write_text("SECRET_KEY = 'test'")
     command = {
-        "pytest": ["-p", "no:cacheprovider", "test_reports.py"],
+        "pytest": ["--assert=plain", "-p", "no:cacheprovider", "test_reports.py"],
         "django": ["test", "--settings", "settings", "tests"],
     }[runner]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}

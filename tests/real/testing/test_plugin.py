@@ -41,7 +41,7 @@ def run(directory: Path, *arguments: str, path: tuple[Path, ...] = ()) -> tuple[
             "PYTHONPATH": os.pathsep.join(map(str, (*path, HOME))),
             **variables,
         },
-        timeout=LONG_WAIT,
+        timeout=2 * LONG_WAIT,  # plugin discovery makes the first run rewrite the assertions of hundreds of modules
         check=False,
     )
     return done.returncode, done.stdout + done.stderr

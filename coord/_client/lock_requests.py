@@ -82,6 +82,11 @@ class LockRequests:
         return sum(request.is_in_use for request in self._all())
 
     @property
+    def has_grants(self) -> bool:
+        """Whether a lock is held, is cached, or has a release that the group has not confirmed."""
+        return bool(self.cache.holds) or any(request.token for request in self._all())
+
+    @property
     def needs_housekeeping(self) -> bool:
         """Whether `housekeep` must run even if the engine is otherwise idle."""
         return bool(self._promised)

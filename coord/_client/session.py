@@ -33,6 +33,11 @@ _LOST = (
     "The session ended before this process received the result of the write; "
     "check whether the write took effect before retrying"
 )
+_UNCONFIRMED_CLOSE = (
+    "%s: stopped before the group confirmed the release of its locks. Other processes may have to wait for its session "
+    "to expire (%g s), and for the lock-delay. This is expected if the whole group is stopping. Otherwise, check that "
+    "the group is reachable. On an overloaded host, call stop(timeout=30) before the exit."
+)
 #: Maps a session event to the reason why the lease ended.
 _REASONS = {
     sessions.EXPIRED: "expired",
@@ -79,6 +84,8 @@ class OwnSession:
         #: This member is stopping. Its session is being closed, and no new session will be opened.
         self.leaving = False
         self._closing = False
+        #: Whether the session had locks when it began to close. Only its end releases them.
+        self._closes_with_locks = False
         #: When the command that opens the current session was first sent to a leader.
         self._requested_at: float | None = None
         #: The last known session of this member, which the new session replaces.
@@ -316,6 +323,7 @@ class OwnSession:
         context = self._context
         if not self.leaving:
             self.leaving = True
+            self._closes_with_locks = context.requests.has_grants
             # End the lease first, because the group may grant our locks to others before its reply arrives.
             self.lease.ended = self.lease.ended or "closed"
             self._report_state(self.lease, EXPIRED)
@@ -330,6 +338,8 @@ class OwnSession:
 
     def stop(self, error: CoordError) -> None:
         """End the lease and all lock requests, because the member has stopped permanently."""
+        if self.is_open and self._closes_with_locks:
+            _log.warning(_UNCONFIRMED_CLOSE, self._context.identity.name, self._options.session_ttl)
         self.lease.ended = self.lease.ended or "stopped"
         self._report_state(self.lease, EXPIRED)
         self._context.requests.end(error)

@@ -95,11 +95,18 @@ def open_after(directory: Path, mode: str) -> coord.Client:
 def test_sessions_are_closed_at_exit(tmp_path: Path, ending: str, modes: Sequence[str]) -> None:
     done = end(tmp_path, modes, *ENDINGS[ending])
     assert ("Traceback" in done.stderr) is (ending == "an exception"), done.stderr
+    assert "confirmed the release" not in done.stderr
     for mode, session in zip(modes, done.stdout.split(), strict=True):
         with open_after(tmp_path, mode) as here:
             host = here._backend._host
             assert int(session) not in host.member._caller.loop.engine.machine.sessions, mode
             assert here.lock("l").acquire(blocking=False), mode
+
+
+def test_an_exit_that_runs_out_of_time_warns_about_its_locks(tmp_path):
+    code = "coord._process.shutdown._EXIT_SECONDS = 0.0\ncoord._client.loop._FLUSH_SECONDS = 60.0"
+    done = end(tmp_path, ["thread"], code, 0)
+    assert done.stderr.count("stopped before the group confirmed the release of its locks") == 1, done.stderr
 
 
 def test_stop_on_sigterm_requires_the_main_thread(tmp_path: Path) -> None:

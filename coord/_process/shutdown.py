@@ -37,8 +37,11 @@ _log = Log("coord.host")
 FINISH_SECONDS = 20.0
 #: Seconds that work still gets once the grace period is over, because an exit handler may have just told it to stop.
 _LAST_SECONDS = 2.0
-#: Seconds that `stop` without a timeout may then take to close, and that an exit may take for all objects combined.
-STOP_SECONDS, _EXIT_SECONDS = 5.0, 2.0
+#: Seconds that `stop` without a timeout may then take to close.
+STOP_SECONDS = 5.0
+#: Seconds that an exit may take to close all objects combined. When all workers exit together, one may first have to
+#: take the member over, and under gevent start a helper process for it.
+_EXIT_SECONDS = STOP_SECONDS
 #: If a member has to leave an elastic group, closing may last until this many seconds after the start of the stop.
 LEAVE_SECONDS = 20.0
 #: Above the priority of all finalizers of `multiprocessing` itself, because the work may need its queues and pools.
@@ -253,10 +256,10 @@ def _stop_all(**signal_arguments: object) -> None:
     if not _running():
         return
     started = _finish_all()
-    now = clock()
-    for objects, deadline in (
-        (_started, now + _EXIT_SECONDS),
-        (_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS)),
-    ):
-        for obj in objects.all():
-            obj.stop(max(0.0, deadline - clock()))
+    _stop_by(_started, clock() + _EXIT_SECONDS)
+    _stop_by(_leaving, max(clock() + STOP_SECONDS, started + LEAVE_SECONDS))
+
+
+def _stop_by(objects: WeakOrderedSet[Stoppable], deadline: float) -> None:
+    for obj in objects.all():
+        obj.stop(max(0.0, deadline - clock()))

@@ -109,6 +109,24 @@ def test_an_exit_that_runs_out_of_time_warns_about_its_locks(tmp_path):
     assert done.stderr.count("stopped before the group confirmed the release of its locks") == 1, done.stderr
 
 
+def test_an_exit_allows_as_long_for_closing_as_stop_does():
+    code = """
+import coord
+from coord._process import shutdown
+node = coord.Node(registry=None)
+node.start()
+stop = node._backend.stop
+def record(timeout):
+    print(timeout, shutdown.STOP_SECONDS)
+    stop(timeout)
+node._backend.stop = record
+shutdown.clock = lambda: 0.0
+"""
+    done = run_forked("-c", code)
+    at_exit, in_stop = done.stdout.split()
+    assert at_exit == in_stop
+
+
 def test_stop_on_sigterm_requires_the_main_thread(tmp_path: Path) -> None:
     refused: list[str] = []
 

@@ -84,7 +84,7 @@ class OwnSession:
         #: This member is stopping. Its session is being closed, and no new session will be opened.
         self.leaving = False
         self._closing = False
-        #: Whether the session had locks when it began to close. Only its end releases them.
+        #: Whether the session had locks when it began to close. They stay held until the group ends the session.
         self._closes_with_locks = False
         #: When the command that opens the current session was first sent to a leader.
         self._requested_at: float | None = None

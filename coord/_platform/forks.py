@@ -101,9 +101,15 @@ _innermost = ForkGuard()
 @contextmanager
 def postponed() -> Iterator[None]:
     """Keep other threads from forking during a short step, such as opening a file and recording its descriptor."""
-    lock = _innermost.lock
+    global _innermost
+    guard = _innermost
+    lock = guard.lock
     taken = lock.acquire(timeout=_POSTPONING_SECONDS)
     try:
+        if not taken and guard is _innermost:
+            # An exception from a signal handler can leave the lock held forever, which would delay every later step.
+            # If its holder is only slow, that holder keeps the old guard alive, so forks still wait for it.
+            _innermost = ForkGuard()
         yield
     finally:
         if taken:

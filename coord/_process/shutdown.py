@@ -33,7 +33,7 @@ from coord.errors import ConfigurationError
 _log = Log("coord.host")
 
 #: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
-#: 30 s that gunicorn and Kubernetes allow by default.
+#: 30 s that gunicorn and Kubernetes allow by default, unless an exit has to close both `_started` and `_leaving`.
 FINISH_SECONDS = 20.0
 #: Seconds that work still gets once the grace period is over, because an exit handler may have just told it to stop.
 _LAST_SECONDS = 2.0

@@ -2,7 +2,6 @@
 
 import pytest
 
-from coord._platform import logs
 from coord.testing import Group
 
 
@@ -37,6 +36,5 @@ def test_a_stop_warns_only_if_locks_may_remain(caplog, use, is_isolated):
         if is_isolated:
             group.partition([node], [other for other in group.running if other is not node])
         node.stop()
-    logs.flush(60)
     levels = [record.levelname for record in caplog.records if "confirmed the release" in record.getMessage()]
     assert levels == (["WARNING"] if is_isolated and use is not release else [])

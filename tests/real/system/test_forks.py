@@ -12,6 +12,7 @@ from coord._platform import forks
 def test_a_fork_releases_only_the_locks_that_it_acquired(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock that another thread's fork has acquired stays locked until that fork is done."""
     monkeypatch.setattr(forks, "_LOCK_WAIT_SECONDS", 0.01)
+    forks.install_hooks()
     guard = forks.ForkGuard()
 
     def fork_meanwhile() -> None:

@@ -94,8 +94,11 @@ class ForkGuard:
         _guarded.add(self)
 
 
-#: The guard of `postponed`. Threads take it while they hold other guards, so a fork takes it last.
-_innermost = ForkGuard()
+class _StepGuard(ForkGuard):
+    """A guard of `postponed`. Threads take it while they hold other guards, so a fork takes it last."""
+
+
+_innermost = _StepGuard()
 
 
 @contextmanager
@@ -106,10 +109,11 @@ def postponed() -> Iterator[None]:
     lock = guard.lock
     taken = lock.acquire(timeout=_POSTPONING_SECONDS)
     try:
-        if not taken and guard is _innermost:
+        is_forking = bool(_taken)  # that fork has already listed the guards, and would miss a new one
+        if not taken and not is_forking and guard is _innermost:
             # An exception from a signal handler can leave the lock held forever, which would delay every later step.
             # If its holder is only slow, that holder keeps the old guard alive, so forks still wait for it.
-            _innermost = ForkGuard()
+            _innermost = _StepGuard()
         yield
     finally:
         if taken:
@@ -196,7 +200,7 @@ def _before_fork() -> None:
     if _pid != os.getpid():
         return  # the threads that hold the locks do not exist in this process
     taken = _taken[threading.get_ident()] = []
-    for guard in sorted(_guarded.all(), key=lambda guard: guard is _innermost):
+    for guard in sorted(_guarded.all(), key=lambda guard: isinstance(guard, _StepGuard)):
         lock = guard.lock
         if lock.acquire(timeout=_LOCK_WAIT_SECONDS):
             taken.append(lock)

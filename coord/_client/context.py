@@ -57,6 +57,9 @@ class SessionRequests(Protocol):
 
     cache: LockCache
 
+    @property
+    def has_grants(self) -> bool: ...
+
     def lease_state(self, state: str) -> None: ...
 
     def session_over(self, lease: Lease) -> None: ...

@@ -175,6 +175,12 @@ def forker(deployment):
 
 
 @pytest.fixture
+def expire(entry, forker):
+    """A function that ends the session of a stopped coordinator. A group of one has stopped with it."""
+    return (lambda session: None) if entry.name == "single" else forker.expire
+
+
+@pytest.fixture
 def adapt(entry):
     """A function that gives a synchronous coordinator the interface of the entry point."""
     if not entry.is_aio:

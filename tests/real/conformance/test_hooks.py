@@ -28,12 +28,6 @@ def name(prefix):
     return f"{prefix}job"
 
 
-@pytest.fixture
-def expire(entry, forker):
-    """A function that ends the session of a stopped coordinator. A group of one has stopped with it."""
-    return (lambda session: None) if entry.name == "single" else forker.expire
-
-
 class Terms:
     """Records the calls of `on_elected` and `on_revoked`."""
 

@@ -11,7 +11,9 @@ import pytest
 
 import coord
 from conformance.deployment import OPTIONS
-from support.waiting import MAX_WAIT
+from conformance.holds import sync
+from coord._features.calls.caller import caller_of
+from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Node, coord.Client)
 
@@ -181,3 +183,17 @@ def test_the_timeout_of_stop_is_checked_first(here):
         with pytest.raises(ValueError, match="timeout"):
             here.stop(timeout)
     assert here.config.put("k", 1)
+
+
+def test_a_stop_that_releases_its_locks_does_not_warn(here, prefix, caplog):
+    _hold = here.lock(f"{prefix}lock").acquire()
+    here.stop(MAX_WAIT)
+    assert "confirmed the release" not in caplog.text
+
+
+def test_a_stop_that_has_no_time_to_release_its_locks_warns(here, prefix, caplog, expire):
+    _hold = here.lock(f"{prefix}lock").acquire()
+    session = here.session.id
+    caller_of(sync(here)).running_loop().stop(0.0)
+    until(lambda: "confirmed the release" in caplog.text, "the warning")
+    expire(session)

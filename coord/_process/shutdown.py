@@ -33,7 +33,7 @@ from coord.errors import ConfigurationError
 _log = Log("coord.host")
 
 #: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
-#: 30 s that gunicorn and Kubernetes allow by default, unless an exit has to close both `_started` and `_leaving`.
+#: 30 s that gunicorn and Kubernetes allow by default.
 FINISH_SECONDS = 20.0
 #: Seconds that work still gets once the grace period is over, because an exit handler may have just told it to stop.
 _LAST_SECONDS = 2.0
@@ -256,8 +256,11 @@ def _stop_all(**signal_arguments: object) -> None:
     if not _running():
         return
     started = _finish_all()
-    _stop_by(_started, clock() + _EXIT_SECONDS)
-    _stop_by(_leaving, max(clock() + STOP_SECONDS, started + LEAVE_SECONDS))
+    now = clock()
+    # An unresponsive group must not use up the time that an elastic member needs to leave.
+    seconds = _EXIT_SECONDS / 2 if _leaving.all() else _EXIT_SECONDS
+    _stop_by(_started, now + seconds)
+    _stop_by(_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS))
 
 
 def _stop_by(objects: WeakOrderedSet[Stoppable], deadline: float) -> None:

@@ -1,0 +1,20 @@
+"""An exit must end before a server's SIGKILL, even if each of its steps takes all the time that it gets."""
+
+from types import SimpleNamespace
+
+from coord._process import shutdown
+
+
+def test_an_elastic_group_and_another_group_share_the_time_for_closing(monkeypatch):
+    timeouts = []
+    handle = SimpleNamespace(stop=timeouts.append)
+    for name in ("_started", "_leaving"):
+        monkeypatch.setattr(shutdown, name, SimpleNamespace(all=lambda: [handle]))
+    monkeypatch.setattr(shutdown, "_running", lambda: [handle])
+    monkeypatch.setattr(shutdown, "_finish_all", lambda: 0.0)
+    monkeypatch.setattr(shutdown, "clock", lambda: shutdown.FINISH_SECONDS + sum(timeouts))
+    shutdown._stop_all()
+    monkeypatch.undo()
+    assert len(timeouts) == 2
+    assert min(timeouts) >= 2
+    assert sum(timeouts) <= shutdown.STOP_SECONDS

@@ -45,8 +45,9 @@ class Relay(TcpProxy):
         self.filter = lambda sent, upward: False
 
     def heal(self):
+        self.reset()  # first, or a late response could pass through a connection that has already lost data
         self.filter = lambda sent, upward: True
-        self.reset()
+        self.reset()  # a client may have reconnected in between, and lost its request
 
     def close(self):
         super().close()

@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import threading
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -38,16 +39,18 @@ class Relay(TcpProxy):
         self.filter = lambda sent, upward: True
         #: Returns what to pass back for a piece of the response to `sent`. It must keep the length.
         self.rewrite = lambda sent, piece: piece
+        self._healing = threading.Lock()
         super().__init__(to, free_port())
         self.address = f"etcd://127.0.0.1:{self.port}"
 
     def cut(self):
         self.filter = lambda sent, upward: False
 
-    def heal(self):
-        self.reset()  # first, or a late response could pass through a connection that has already lost data
-        self.filter = lambda sent, upward: True
-        self.reset()  # a client may have reconnected in between, and lost its request
+    def heal(self, new_filter=lambda sent, upward: True):
+        """Replace the filter and end every connection in one step, so that no connection resumes after losing data."""
+        with self._healing:
+            self.filter = new_filter
+            self.reset()
 
     def close(self):
         super().close()
@@ -57,7 +60,9 @@ class Relay(TcpProxy):
     def _forward(self, piece, upward, request):
         if upward:
             request[:] = piece if piece.startswith((b"POST ", b"GET ")) else request + piece
-        if not self.filter(bytes(request), upward):
+        with self._healing:
+            passes = self.filter
+        if not passes(bytes(request), upward):
             return b""
         return piece if upward else self.rewrite(request, piece)
 

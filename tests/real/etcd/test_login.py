@@ -172,10 +172,9 @@ def test_threads_share_one_slow_login_and_the_lease_is_renewed_meanwhile(authent
     watches = [client.config.watch(timeout=MAX_WAIT) for _ in range(3)]
     hold = take(client)
     authenticated_etcd.callback(proceed.set)
-    relay.cut()  # a renewal must not start a login that the reset below would break
+    relay.cut()  # a renewal must not start a login that `heal` would break
     as_root(authenticated_etcd, "auth/user/changepw", name="app", password="secret")  # invalidates the user's tokens
-    relay.filter = hold_back_logins
-    relay.reset()
+    relay.heal(hold_back_logins)
     until(lambda: count(b"/auth/authenticate"), "a login")
     for _ in range(3):
         with pytest.raises(coord.Unavailable):

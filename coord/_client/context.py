@@ -8,6 +8,7 @@ from typing import Any, Protocol
 from coord._client.counters import Counters
 from coord._client.lease import Lease
 from coord._client.lock_cache import LockCache
+from coord._client.lock_request import LockRequest
 from coord._client.proposals import Maker, Numbering
 from coord._consensus.wire.frame import Identity
 from coord.errors import CoordError
@@ -59,6 +60,8 @@ class SessionRequests(Protocol):
 
     @property
     def has_grants(self) -> bool: ...
+
+    def in_use(self) -> list[LockRequest]: ...
 
     def lease_state(self, state: str) -> None: ...
 

@@ -32,7 +32,7 @@ _FRESH = 0.75
 
 
 class Lease:
-    """The lease of one session. Only the loop thread modifies the lease, but any thread may read it."""
+    """The lease of one session. Only the loop thread renews or ends the lease, but any thread may check it."""
 
     __slots__ = (
         "_grace",
@@ -41,6 +41,7 @@ class Lease:
         "_length",
         "confirmed_at",
         "ended",
+        "invalid_at",
         "is_abandoned",
         "late",
         "session",
@@ -54,6 +55,8 @@ class Lease:
         self._grace_starts_at = float("inf")
         #: The reason why the lease ended permanently, or "" if it has not ended.
         self.ended = ""
+        #: When any thread last found the lease invalid. A caller can see a lapse that is too short for the loop to see.
+        self.invalid_at = float("-inf")
         #: This process gave up the session, because a failure of the store left its state unknown.
         self.is_abandoned = False
         #: The loop's thread ran late, so its knowledge may be old: JEOPARDY until the next acknowledgement.
@@ -74,12 +77,20 @@ class Lease:
         self._grace_starts_at = max(self._grace_starts_at, sent_at)
         self.late = False
 
+    @property
+    def valid_until(self) -> float:
+        """When the lease runs out, or ran out, without another renewal."""
+        return self.confirmed_at + self._length
+
     def remaining(self, now: float) -> float:
         """Return how many more seconds this session's locks are guaranteed to be valid, or 0 if they may be lost."""
-        return 0.0 if self.ended else max(0.0, self.confirmed_at + self._length - now)
+        return self.confirmed_at + self._length - now if self.is_valid(now) else 0.0
 
     def is_valid(self, now: float) -> bool:
-        return not self.ended and now < self.confirmed_at + self._length
+        if not self.ended and now < self.confirmed_at + self._length:
+            return True
+        self.invalid_at = now
+        return False
 
     def was_interrupted(self, now: float) -> bool:
         """Return whether an outage or a pause explains why the lease has just become invalid."""
@@ -95,7 +106,7 @@ class Lease:
         age = now - self.confirmed_at
         if age < self._jeopardy:
             return JEOPARDY if self.late else VALID
-        return JEOPARDY if age < self._length else SUSPENDED
+        return JEOPARDY if self.is_valid(now) else SUSPENDED
 
     def changes_at(self, now: float) -> float:
         """Return when the lease will next change state or lapse. This assumes that no further renewal is acknowledged.

@@ -47,6 +47,7 @@ class LockRequest:
         "metric_label",
         "name",
         "notify",
+        "on_overdue",
         "outcome",
         "own_lease",
         "permits",
@@ -105,6 +106,8 @@ class LockRequest:
         self.promises: set[float] = set()
         self.notify = notify
         self.lost = lost
+        #: Called once, on the loop's thread, when the holder's work must stop. See `coord._client.stop_timer`.
+        self.on_overdue: Callable[[], None] | None = None
         self.claim = [True]
         self.state = NEW
         #: (session, id) identifies the request in the group. Both are 0 until the request is numbered.

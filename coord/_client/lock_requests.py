@@ -79,7 +79,7 @@ class LockRequests:
     @property
     def held(self) -> int:
         """The number of locks that callers currently hold. Any thread may read this."""
-        return sum(request.is_in_use for request in self._all())
+        return len(self.in_use())
 
     @property
     def has_grants(self) -> bool:
@@ -90,6 +90,10 @@ class LockRequests:
     def needs_housekeeping(self) -> bool:
         """Whether `housekeep` must run even if the engine is otherwise idle."""
         return bool(self._promised)
+
+    def in_use(self) -> list[LockRequest]:
+        """Return the requests whose callers hold the lock."""
+        return [request for request in self._all() if request.is_in_use]
 
     def snapshot(self, now: float) -> tuple[list[tuple[str, float, bool]], list[str]]:
         """Return two lists: the held locks, and the metric labels of the locks that callers are waiting for.

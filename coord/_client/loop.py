@@ -35,6 +35,7 @@ from coord._platform.gil import FEW_WAITERS, lower_switch_interval, restore_swit
 from coord._platform.green_threads import refuse_eventlet
 from coord._platform.lazy_future import future_class
 from coord._platform.modules import imported
+from coord._platform.observed_events import ObservedEvent, ObservedReentrantEvent
 from coord._platform.threads import (
     Bell,
     Dispatcher,
@@ -178,6 +179,9 @@ class Loop:
 
     def event(self) -> threading.Event:
         return ReentrantEvent()
+
+    def observed_event(self) -> ObservedEvent:
+        return ObservedReentrantEvent()
 
     def future(self) -> LoopFuture:
         return future_class()(self.dispatcher)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from coord._client.gate_notice import ttl_refusal
 from coord._client.lease import EXPIRED, JEOPARDY, LAPSED, SUSPENDED, VALID, Lease
 from coord._client.outage import Outage
+from coord._client.stop_timer import StopTimer
 from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.raft.batch import encode_entry
@@ -100,6 +101,7 @@ class OwnSession:
         #: Renewals stop at this time, unless a heartbeat from the application extends it. Any thread may write it.
         self.beat_by = float("inf")
         self._reported_state = SUSPENDED
+        self._stop_timer = StopTimer(context.options)
         self.outage = Outage()
         #: When this process last had a valid lease again after an interruption; infinity until then. None if its leases
         #: have never been interrupted.
@@ -347,8 +349,12 @@ class OwnSession:
     # -- watchers of the state
 
     def notify_watchers(self) -> None:
-        """Notify the watchers if the state has changed."""
-        self._report_state(self.lease, self.lease.state(self._context.now))
+        """Notify the watchers if the state has changed, and the holders whose work must stop."""
+        now = self._context.now
+        state = self.lease.state(now)
+        if state != self._reported_state or now >= self._stop_timer.due:
+            self._report_state(self.lease, state)
+            self._stop_timer.check(self.lease, self._context.requests.in_use(), now)
 
     def _report_state(self, lease: Lease, state: str) -> None:
         if state != self._reported_state:
@@ -384,9 +390,11 @@ class OwnSession:
         log(f"%s: its session is %s: {meaning}", self._context.identity.name, shown, *times, **fields)
 
     def deadline(self) -> float:
-        """Return the time of the next renewal, retry, lease state change or release of an idle cached lock."""
+        """Return the time of the next renewal, retry, state change, stop signal or release of an idle cached lock."""
         now = self._context.now
-        due = min(self.lease.changes_at(now), self._retry_open_at, self._context.requests.cache.due)
+        due = min(
+            self.lease.changes_at(now), self._retry_open_at, self._stop_timer.due, self._context.requests.cache.due
+        )
         if self._renews and self._context.can_send and now < self.beat_by:
             due = min(due, self._renew_at)
         return due

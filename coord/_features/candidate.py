@@ -27,6 +27,7 @@ from coord._features.hold import lapse, request_of, retire
 from coord._features.jobs.stacks import stack_of
 from coord._features.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
 from coord._features.lock import ELECTION, lock_delay
+from coord._features.losses import next_moment
 from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.work import AsyncHook, Work, WorkCall
 from coord._features.work_failures import record_failure
@@ -131,6 +132,8 @@ class Candidate:
         #: Whether that call campaigns again after its term has ended.
         self.call_repeats = False
         self.term: Term | None = None
+        #: The `next_moment` at which the last term ended.
+        self.term_ended_at = -FOREVER
         #: The candidate is backing off before it campaigns again.
         self._backing_off = False
         #: The group's latest rejection, and the error that stopped the member.
@@ -548,6 +551,7 @@ class Candidate:
         with self.condition:
             if term.ending:
                 return
+            self.term_ended_at = next_moment()
             term.ending = reason
             term.leadership.stopping.set()
             self.condition.notify_all()

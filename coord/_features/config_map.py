@@ -32,6 +32,7 @@ from coord._features.calls.config_writes import (
 )
 from coord._features.hold import Hold, requirement
 from coord._features.lock import Lock, abandon
+from coord._features.losses import call_for
 from coord._features.signatures import Updated
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync
@@ -477,7 +478,7 @@ class ConfigMap(MutableMapping[str, Any]):
         left = deadline - self._caller.running_loop().clock()
         seconds = min(_QUEUE_WAIT_SECONDS, left / 2)  # leaves time for the write
         try:
-            return queue.acquire(timeout=seconds) if seconds > 0 else None
+            return call_for(None, lambda: queue.acquire(timeout=seconds)) if seconds > 0 else None
         except CoordError as error:
             _log.info("Could not acquire the update lock %r: %s", queue.name, error)
             return None

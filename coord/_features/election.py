@@ -30,8 +30,9 @@ from coord._features.checks import check_name, check_number, check_ttl, timeout_
 from coord._features.election_term import Term
 from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
-from coord._features.leadership import Leader, Leadership, Observation, calls_of, encode, read
+from coord._features.leadership import Leader, Leadership, Observation, calls_of, encode, on_read, read
 from coord._features.lock import ELECTION, check_delay, default_delay, gate_notice
+from coord._features.losses import CURRENT_RUN, call_for, report_loss
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
@@ -138,6 +139,7 @@ class Election:
         lease expired), or one of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
+        report_loss()  # `fn` will be called on another thread if the lease runs out
         self._candidate.revoked_hooks.append(ignoring_arguments(fn))
         return fn
 
@@ -148,6 +150,7 @@ class Election:
         the other hooks.
         """
         check_sync(fn, "on_jeopardy")
+        report_loss()  # as in `on_revoked`
         self._candidate.jeopardy_hooks.append(ignoring_arguments(fn))
         return fn
 
@@ -256,7 +259,7 @@ class Election:
 
         False after `resign`, in a forked child, and while the coordinator is not running.
         """
-        return self._candidate.leadership() is not None
+        return _shown_leadership([self]) is not None
 
     def leader(self) -> Leader | None:
         """Return the current leader according to this member's copy of the state, or None if there is no leader.
@@ -265,7 +268,9 @@ class Election:
         after `default_timeout`.
         """
         self._caller.running_loop().check()
-        return read(self._caller.view.leader_info(ELECTION + self.name))
+        leader = read(self._caller.view.leader_info(ELECTION + self.name))
+        self._report_ended_terms()
+        return leader
 
     def observe(self, callback: Callable[[Leader | None], object] | None = None) -> Observation:
         """Report the current `Leader` (None if there is no leader), and then each change.
@@ -275,16 +280,30 @@ class Election:
         """
         loop = self._caller.running_loop()
         loop.check()
-        return Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
+        if callback is not None:
+            report_loss()  # as in `on_revoked`
+        observation = Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
+        on_read(observation, self._report_ended_terms)
+        return observation
 
     def __repr__(self) -> str:
         closed = self._closed or self._closed_by_stop
         idle = "campaigning" if self._candidate.wanted else "not campaigning"
-        state = "leads" if self.is_leader else "closed" if closed else idle
+        state = "leads" if leadership_of([self]) else "closed" if closed else idle
         return f"<coord.Election {self.name!r} of {self._caller.name!r}, {state}>"
 
     # ----------------------------------------------------------------------------------------------------------------
     # In callers' threads.
+
+    def _report_ended_terms(self) -> None:
+        """Report this process's terms that ended during the caller's run, because the current leader reveals them."""
+        if CURRENT_RUN.get() is None:
+            return
+        with registering.lock:
+            handles = [self, *ELECTIONS.get(self._caller).get(self.name, ())]
+        for handle in handles:
+            if isinstance(handle, Election):
+                report_loss(handle._candidate.term_ended_at)
 
     def _keep_across_restarts(self) -> None:
         self._survives_restart = True
@@ -490,7 +509,7 @@ def leader_only(
             for handle in handles:
                 if (seconds := first[1] - loop.clock()) > 0:
                     handle._candidate.await_answer(loop, seconds)
-        return leadership_of(handles)
+        return _shown_leadership(handles)
 
     def decorate(fn: Any) -> Any:
         decorated = Decorated(fn, "leader_only", ("leadership",), own.name)
@@ -521,7 +540,19 @@ def leader_only(
 
 
 def leadership_of(handles: list[Election]) -> Leadership | None:
-    return next((found for handle in handles if (found := handle._candidate.leadership()) is not None), None)
+    """Return the current leadership of any of `handles`, without reporting a loss."""
+    return next(filter(None, (call_for(None, handle._candidate.leadership) for handle in handles)), None)
+
+
+def _shown_leadership(handles: list[Election]) -> Leadership | None:
+    """Return `leadership_of(handles)` for a call whose result shows the application whether it leads."""
+    if (leadership := leadership_of(handles)) is None:
+        # A process that has not led during a run has lost nothing, and would get the same result without a fault.
+        for handle in handles:
+            term = handle._candidate.term
+            is_about_to_end = term is not None and term.elected and not term.ending
+            report_loss(FOREVER if is_about_to_end else handle._candidate.term_ended_at)
+    return leadership
 
 
 def on_leader(caller: Caller, fn: LeaderHook) -> LeaderHook:

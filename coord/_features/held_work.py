@@ -15,7 +15,8 @@ from typing import Protocol
 
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.calls.steps import Steps, WaitStep
-from coord._features.hold import LOSS_OBSERVERS, Hold, lost_event, report_loss, why_not_held
+from coord._features.hold import Hold, is_lost, must_stop, why_not_held
+from coord._features.losses import CURRENT_RUN, RunLosses
 from coord._platform.clock import clock
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import Waiter
@@ -31,9 +32,10 @@ class NotStarted(Exception):
 class JobHolds(Protocol):
     """The holds of a job's run, which may replace its hold after an outage."""
 
+    losses: RunLosses
+
     @property
     def hold(self) -> Hold: ...
-    def notice_loss(self) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -42,10 +44,6 @@ class _Work:
     hold: Hold | None
     job: JobHolds | None
     pid: int
-
-    def notice_loss(self) -> None:
-        if (job := self.job) is not None:
-            job.notice_loss()
 
 
 _enclosing: ContextVar[tuple[_Work, ...]] = ContextVar("coord.held_work", default=())
@@ -59,23 +57,23 @@ def working_under(hold: Hold, *, job: JobHolds | None = None) -> Generator[None,
     """
     work = _Work(hold, job, os.getpid())
     is_cancelled = False
+    outer_run = CURRENT_RUN.get()
     try:
-        _set_enclosing((*_enclosing.get(), work))
+        _enclosing.set((*_enclosing.get(), work))
+        if job is not None:
+            CURRENT_RUN.set(job.losses)
         yield
     except BaseException:
-        is_cancelled = lost_event(hold).is_set()
+        is_cancelled = must_stop(hold)
         raise
     finally:
         # Not `reset`, which fails if the garbage collector ends a coroutine in another context.
-        _set_enclosing(tuple(other for other in _enclosing.get() if other is not work))
+        _enclosing.set(tuple(other for other in _enclosing.get() if other is not work))
+        if job is not None and CURRENT_RUN.get() is job.losses:
+            CURRENT_RUN.set(outer_run)
         if not is_cancelled:  # a cancelled task leaves its call of `asyncio.to_thread` running
             work.hold = None
             work.job = None
-
-
-def _set_enclosing(enclosing: tuple[_Work, ...]) -> None:
-    _enclosing.set(enclosing)
-    LOSS_OBSERVERS.set(tuple(work.notice_loss for work in enclosing))
 
 
 def is_inside_work() -> bool:
@@ -93,7 +91,7 @@ def guarded(caller: Caller, steps: Steps) -> Steps:
         if (hold := work.hold) is not None
         and caller_of(hold) is caller
         and work.pid == os.getpid()
-        and (work.job is not None or not lost_event(hold).is_set())
+        and (work.job is not None or not is_lost(hold))
     ]
     return _run_checked(holds, steps) if holds else steps
 
@@ -127,6 +125,5 @@ def _wait(holds: list[Hold], waiter: Waiter, deadline: float) -> bool:
 
 def _check(holds: list[Hold]) -> None:
     for hold in holds:
-        if lost_event(hold).is_set():
-            report_loss()
+        if is_lost(hold):
             raise why_not_held(hold)

@@ -11,13 +11,12 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
 from types import FrameType, TracebackType
 from typing import Any
 
-from coord._client.lease import REVOKED, TTL, HoldLease, Lease
+from coord._client.lease import LAPSED, REVOKED, TTL, VALID, HoldLease, Lease
 from coord._client.lock_request import OVER, LockRequest, ignore, refusal
 from coord._client.loop import Loop
 from coord._consensus.machine import commands, replies
@@ -27,8 +26,10 @@ from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_release
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.checks import FOREVER, check_ttl
+from coord._features.losses import CURRENT_RUN, RunLosses, report_loss, report_watching
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
+from coord._platform.observed_events import Flag
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
@@ -59,11 +60,9 @@ _LOSS_MESSAGES = {
     REVOKED: "an operator or the time_limit of its job revoked it",
     TTL: "its ttl ran out before the group acknowledged a renew() call",
 }
+_OVERDUE = "its lease was invalid for half of the lock-delay, so its work had to stop"
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
-
-#: The functions to call when code in this context may find out that the lease of any hold has run out.
-LOSS_OBSERVERS: ContextVar[tuple[Callable[[], None], ...]] = ContextVar("coord.loss_observers", default=())
 
 
 class Hold:
@@ -103,18 +102,44 @@ class Hold:
         #: interrupted the thread that holds it.
         self._end: dict[str, list[str]] = {}
         self._reason = ""
+        self._loss_message = ""
         self._callbacks: deque[Callable[[str], object]] = deque()
-        self._lost: threading.Event = loop.event()
+        self._lost = Flag()
+        self._stopping = Flag()
+        #: Whether the work has found `stopping` set, or was cancelled because of it.
+        self._is_told = False
+        #: The run of the job that this hold was passed to.
+        self._run: RunLosses | None = None
+        self._request.on_overdue = self._on_overdue
+
+    @property
+    def stopping(self) -> threading.Event:
+        """An event that is set when the work must stop, because another process may soon have the lock.
+
+        It is set when the hold is lost, or has been invalid for half of its lock-delay. A process that was paused first
+        gets 2 s to renew its lease. The event stays set if the lease recovers, and a normal release does not set it.
+
+        The event releases nothing. If the work has found it set, the hold is lost when the work ends: a `with` block or
+        a job raises LockLost, and `release` raises NotHeld. A `Leadership` sets the event earlier.
+        """
+        return self._stopping.event(self._loop.observed_event, self._on_stopping_seen)
+
+    @stopping.setter
+    def stopping(self, event: threading.Event) -> None:
+        self._stopping.replace_event(event)
 
     @property
     def lost(self) -> threading.Event:
-        """An event that is set when the hold is lost. A normal release does not set it."""
-        report_loss()  # the caller may act on the event at any later time
-        return self._lost
+        """An event that is set when the hold is lost. A normal release does not set it.
+
+        During a partition, another process can have the lock long before that. Use `stopping` to stop work in time.
+        """
+        report_watching()
+        return lost_event(self)
 
     @lost.setter
     def lost(self, event: threading.Event) -> None:
-        self._lost = event
+        self._lost.replace_event(event)
 
     @property
     def name(self) -> str:
@@ -152,11 +177,10 @@ class Hold:
 
     def held(self) -> bool:
         """Return whether the lock is still held, by checking the lease against the local clock. Never blocks."""
-        lease, now = self._request.lease, self._loop.clock()
-        is_valid = not self._end and lease is not None and lease.is_valid(now) and now < self._request.until
-        if not is_valid and lease is not None and not lease.is_valid(now):
-            report_loss()
-        return is_valid and os.getpid() == self._pid
+        if is_held(self):
+            return True
+        self._report_loss()
+        return False
 
     def remaining(self) -> float:
         """Return for how many more seconds this hold is certain to exclude others, or 0 if the lock is not held.
@@ -166,6 +190,8 @@ class Hold:
         now = self._loop.clock()
         if seconds := self._seconds_left(now):
             self._request.promise(now + seconds)
+            if self._lease().state(now) != VALID:
+                self._report_loss()
         return seconds if self.held() else 0.0
 
     def renew(self, ttl: float | timedelta | None = None) -> None:
@@ -201,6 +227,7 @@ class Hold:
         if isinstance(answer, CoordError):
             raise copy_error(answer)
         if answer[0] == replies.NOT_HELD:
+            self._report_loss()
             raise self._lost_error(f"{self._kind} {self.name!r} was lost before it was renewed")
         if answer[0] != replies.OK:
             raise refusal(request, answer)
@@ -216,6 +243,7 @@ class Hold:
             if (seconds := self._seconds_left(now)) >= needed:
                 self._request.promise(now + needed)
             elif self.held():
+                self._report_loss()
                 raise self._lost_error(
                     f"{self._kind} {self.name!r} is valid for only {seconds:.2f} s, less than min_remaining="
                     f"{needed:g}. The group has not acknowledged a recent renewal. Do not start work that would "
@@ -224,19 +252,22 @@ class Hold:
             else:
                 raise self._why_not_held()
         # This comes after the promise, so that a concurrent revocation either sees the promise or fails this check.
-        if not self.held():
+        if not is_held(self):
             raise self._why_not_held()
 
     def on_lost(self, fn: Callable[[str], object]) -> Callable[[str], object]:
         """Call `fn(reason)` when the lock is lost, or immediately if it is already lost. A release does not call `fn`.
 
         `fn` runs on the callback thread, and its exceptions are logged. `reason` is "expired", "superseded", "lapsed",
-        "closed", "stopped", "gone", "ttl" or "revoked". For a leadership it can also be "suspended".
+        "closed", "stopped", "gone", "ttl" or "revoked". For a leadership it can also be "suspended". During a
+        partition, another process can have the lock long before the call. Use `stopping` to stop work in time.
 
         Returns `fn`. Raises TypeError for a coroutine or generator function.
         """
         check_sync(fn, "on_lost")
-        report_loss()
+        report_watching()
+        for losses in filter(None, {CURRENT_RUN.get(), self._run}):
+            self._callbacks.append(partial(_report_callback, losses))
         self._callbacks.append(fn)
         if self._ended == LOST:
             self._call_back()
@@ -262,6 +293,7 @@ class Hold:
                 f"lock {self.name!r} has permits={self._request.permits}. Only a lock with permits=1 can be shared."
             )
         if self._ended:
+            self._report_loss()
             raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._explain_end()}")
         if self.shared:
             raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
@@ -273,6 +305,7 @@ class Hold:
                 "exclusive or shared."
             )
         if answer[0] != replies.GRANTED:
+            self._report_loss()
             raise NotHeld(f"{self._kind} {self.name!r} was lost before it was downgraded")
         token: int = answer[1]
         return token
@@ -301,7 +334,7 @@ class Hold:
 
     def __repr__(self) -> str:
         mode = "shared" if self.shared else "exclusive"
-        state = f"token {self._request.token}" if self.held() else self._ended or "not held"
+        state = f"token {self._request.token}" if is_held(self) else self._ended or "not held"
         return f"<coord.{type(self).__name__} {self.name!r}, {mode}, {state}>"
 
     # -- internal
@@ -340,17 +373,50 @@ class Hold:
             self._loop.engine.requests.end_if_run_out(self._request, self._loop.clock())
             self._set_timer()
 
+    def _report_loss(self) -> None:
+        """Record that the caller is shown that this hold is not valid, unless the application has released it."""
+        if self._lost.is_set or self._ended in ("", LOST):
+            report_loss()
+            if self._run is not None:
+                self._run.report()
+
+    def _on_stopping_seen(self) -> None:
+        self._is_told = self._stopping.is_set  # the application may have set the event itself
+        self._report_loss()
+
+    def _on_overdue(self) -> None:
+        if self._ended:
+            return
+        if self._stopping.has_event:
+            _log.warning(
+                "%s: the work under lock %r must stop, because its lease has been invalid for half of the lock-delay. "
+                "Another process may soon have the lock. To tolerate longer outages, raise lock_delay or session_ttl.",
+                self._loop.name,
+                self.name,
+                lock=self.name,
+            )
+        self._stopping.set()
+
+    def _signal_loss(self) -> None:
+        self._lost.set()
+        self._stopping.set()
+
     def _was_lost(self, request: LockRequest, reason: str) -> None:
-        """Mark the lock as lost, and run the `on_lost` callbacks. Runs on the loop's thread."""
+        """Handle a loss that the loop's thread has found."""
+        self._mark_lost(reason)
+
+    def _mark_lost(self, reason: str, message: str = "") -> None:
+        """Mark the lock as lost, and run the `on_lost` callbacks."""
         if self._ended:
             return
         self._reason = reason
+        self._loss_message = message or _LOSS_MESSAGES.get(reason, reason)
         if not self._mark_ended(LOST):
             return
         log = _log.info if reason in ("closed", "stopped") else _log.warning
-        arguments = self._loop.name, self._kind, self.name, _LOSS_MESSAGES.get(reason, reason)
-        log("%s: lost %s %r: %s", *arguments, lock=self.name, token=request.token, reason=reason)
-        self._lost.set()
+        arguments = self._loop.name, self._kind, self.name, self._loss_message
+        log("%s: lost %s %r: %s", *arguments, lock=self.name, token=self._request.token, reason=reason)
+        self._signal_loss()
         self._call_back()
 
     def _call_back(self) -> None:
@@ -383,6 +449,7 @@ class Hold:
             )
 
     def _why_not_held(self) -> CoordError:
+        self._report_loss()
         if os.getpid() != self._pid:
             return self._lost_error(
                 f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}"
@@ -391,7 +458,7 @@ class Hold:
 
     def _explain_end(self) -> str:
         if self._ended == LOST:
-            return f"it was lost, because {_LOSS_MESSAGES.get(self._reason, self._reason)}. Another process may hold it"
+            return f"it was lost, because {self._loss_message}. Another process may hold it"
         if self._ended == RELEASED:
             return "it was already released"
         if self._ended == GIVEN_UP or self._request.lease is None:
@@ -405,15 +472,39 @@ class Hold:
 # Helpers for the modules that acquire and release holds.
 
 
-def report_loss() -> None:
-    """Call the `LOSS_OBSERVERS`."""
-    for observer in LOSS_OBSERVERS.get():
-        observer()
+def is_held(hold: Hold) -> bool:
+    """Return `hold.held()` for coord's own use, without reporting a loss to `coord._features.losses`."""
+    lease = hold._request.lease
+    now = hold._loop.clock()
+    is_valid = not hold._end and lease is not None and lease.is_valid(now) and now < hold._request.until
+    return is_valid and os.getpid() == hold._pid
+
+
+def is_lost(hold: Hold) -> bool:
+    """Return whether coord has set `hold.lost`, without reporting a loss."""
+    return hold._lost.is_set
+
+
+def must_stop(hold: Hold) -> bool:
+    """Return whether the hold is lost or overdue, without reporting a loss."""
+    return hold._stopping.is_set or hold._lost.is_set
+
+
+def report_to(hold: Hold, run: RunLosses) -> None:
+    """Report the losses that `hold` shows on any thread to `run`."""
+    hold._run = run
+
+
+def lose_stopped(hold: Hold) -> None:
+    """Lose an overdue hold whose work has stopped. That work is unfinished, even if the lease has recovered."""
+    if hold._stopping.is_set and not hold._end and hold._pid == os.getpid():
+        hold._mark_lost(LAPSED, _OVERDUE)
+        hold._loop.post(partial(hold._loop.engine.requests.lapse, hold._request))
 
 
 def lost_event(hold: Hold) -> threading.Event:
-    """Return `hold.lost` for coord's own use, which does not let a job's function notice a loss."""
-    return hold._lost
+    """Return `hold.lost` for coord's own use, which does not keep a run from being resumed."""
+    return hold._lost.event(hold._loop.observed_event, hold._report_loss)
 
 
 def request_of(hold: Hold) -> LockRequest:
@@ -476,8 +567,11 @@ def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps
     try:
         if hold._before_release is not None and not hold._end:
             hold._before_release(request.metric_label)
-        was_held = hold.held()
+        if hold._is_told:
+            lose_stopped(hold)
+        was_held = is_held(hold)
         if not hold._mark_ended(RELEASED):
+            hold._report_loss()
             raise NotHeld(f"{hold._kind} {hold.name!r} cannot be released: {hold._explain_end()}")
         request.cached &= was_held
         if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
@@ -505,12 +599,13 @@ def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps
     if isinstance(answer, CoordError):
         raise copy_error(answer)
     if answer[0] == replies.NOT_HELD and not was_held:
+        report_loss()
         raise NotHeld(f"{hold._kind} {hold.name!r} was lost before it was released: its lease had run out")
 
 
 def lapse(hold: Hold, reason: str) -> None:
     """Mark `hold` as lost, even if the group still lists it. Call `give_up` to release the lock."""
-    Hold._was_lost(hold, hold._request, reason)
+    hold._mark_lost(reason)
 
 
 def retire(hold: Hold) -> None:
@@ -527,7 +622,7 @@ def release_to(hold: Hold, successor: str) -> None:
 
 def check_granted(hold: Hold) -> None:
     """Check that the lock is still held before a `with` block starts. If not, abandon `hold` and raise LockLost."""
-    if not hold.held():
+    if not is_held(hold):
         hold._check_process()
         error = hold._why_not_held()
         give_up(hold)
@@ -549,7 +644,9 @@ def leave_steps(
     held = False
     try:
         hold._request.promises.clear()
-        held = hold.held()
+        if hold._is_told:
+            lose_stopped(hold)
+        held = is_held(hold)
         if hold._end:
             if hold._ended == LOST:
                 raise hold._why_not_held()
@@ -563,6 +660,7 @@ def leave_steps(
             return
         if held or not isinstance(problem, NotHeld | OutcomeUnknown):
             raise
+        report_loss()
         raise hold._lost_error(
             f"{hold._kind} {hold.name!r} was no longer held at the end of its block: {problem}"
         ) from problem
@@ -570,6 +668,10 @@ def leave_steps(
         # A KeyboardInterrupt may have arrived before the release started.
         give_up(hold)
         raise
+
+
+def _report_callback(losses: RunLosses, reason: str) -> None:
+    losses.report()
 
 
 def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:

@@ -93,8 +93,7 @@ class Leadership(Hold):
         self._on_end = ended
         self._on_release = give_up
         self._calls: set[object] = set()
-        #: Set when the work must stop.
-        self.stopping: threading.Event = loop.event()
+        self._request.on_overdue = None  # a term ends earlier, as soon as its lease runs out
 
     @property
     def name(self) -> str:
@@ -125,6 +124,7 @@ class Leadership(Hold):
                 f"{self._caller.default_timeout:g} s. The value may or may not have been published."
             )
         if answer[0] != replies.OK:
+            self._report_loss()
             raise LeadershipLost(f"leadership {self.name!r} was lost before its value was changed")
         self._request.value = data
 
@@ -139,6 +139,9 @@ class Leadership(Hold):
         raise TypeError(f"leadership {self.name!r} cannot be shared")
 
     # -- internal
+
+    def _signal_loss(self) -> None:
+        self._lost.set()  # the candidate sets `stopping` when it ends the term
 
     def _was_lost(self, request: LockRequest, reason: str) -> None:
         super()._was_lost(request, reason)
@@ -201,6 +204,8 @@ class Observation:
         if callback is not None:
             check_sync(callback, "observe(callback=...)")
         self._caller, self._lock, self._callback = caller, lock, callback
+        #: Called on the reader's thread before the iterator returns an update.
+        self._on_read: Callable[[], None] = lambda: None
         #: No lock guards the attributes below. See `Bell`.
         self._bell = Bell()
         #: The latest unread update, and the last known leader without its age.
@@ -234,7 +239,9 @@ class Observation:
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it
-                return read(self._updates.popleft())
+                leader = read(self._updates.popleft())
+                self._on_read()
+                return leader
             if self._error is not None:
                 raise copy_error(self._error)
 
@@ -338,6 +345,11 @@ class Observation:
                 context.run(_log.failure, error, message)
             finally:
                 self._calling = 0
+
+
+def on_read(observation: Observation, fn: Callable[[], None]) -> None:
+    """Call `fn` whenever the iterator of `observation` returns an update."""
+    observation._on_read = fn
 
 
 class _LeaderFeed:

@@ -15,6 +15,7 @@ from coord._client import lease as leases
 from coord._client.lease import Lease
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.losses import report_loss, report_session_id, report_state
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 
@@ -44,7 +45,9 @@ class Session:
     @property
     def id(self) -> int:
         """The session's random 64-bit id. Each new session gets a new id. Never blocks."""
-        return self._lease().session
+        session = self._lease().session
+        report_session_id(self._caller.running_loop(), session)
+        return session
 
     @property
     def state(self) -> str:
@@ -53,15 +56,19 @@ class Session:
         It is computed from the clock on the caller's thread, so it is correct even right after the process was paused.
         """
         loop = self._caller.running_loop()
-        return self._lease().state(loop.clock())
+        state = self._lease().state(loop.clock())
+        report_state(state)
+        return state
 
     def remaining(self) -> float:
         """Return how many more seconds this session is guaranteed to last, or 0 if there is no such guarantee.
 
         A single lock can end sooner, by its TTL or a revocation. `Hold.remaining` covers both.
         """
-        loop = self._caller.running_loop()
-        return self._lease().remaining(loop.clock())
+        lease = self._lease()
+        now = self._caller.running_loop().clock()
+        report_state(lease.state(now))
+        return lease.remaining(now)
 
     def on_change(self, fn: Callable[[str], object]) -> Callable[[str], object]:
         """Call `fn(state)` on the callback thread for each state change, in order. Returns `fn`.
@@ -71,6 +78,7 @@ class Session:
         an async function.
         """
         check_sync(fn, "session.on_change")
+        report_loss()  # `fn` will be called on another thread if the lease runs out
 
         def watch(loop: Loop) -> None:
             loop.keep_alive = self._caller
@@ -103,7 +111,8 @@ class Session:
 
     def __repr__(self) -> str:
         lease = self._lease()
-        return f"<coord.Session {lease.session:016x} of {self._caller.name!r}, {self.state}>"
+        state = lease.state(self._caller.running_loop().clock())
+        return f"<coord.Session {lease.session:016x} of {self._caller.name!r}, {state}>"
 
     # -- internal
 

@@ -14,7 +14,7 @@ from types import FrameType
 
 from coord._features.blocks import in_tasks
 from coord._features.calls.caller import Caller
-from coord._features.hold import Hold, end_of, give_up, lost_event
+from coord._features.hold import Hold, end_of, give_up
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 
@@ -23,7 +23,7 @@ _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
 
 
 class AsyncLockBlock:
-    """An open `async with` block of a lock. The task that entered the block is cancelled if the lock is lost."""
+    """An open `async with` block of a lock. The task that entered the block is cancelled at `Hold.stopping`."""
 
     #: Both are set by `open`.
     hold: Hold
@@ -46,7 +46,7 @@ class AsyncLockBlock:
 
     def open(self, hold: Hold) -> None:
         """Start the block, once the lock is held."""
-        self.hold, self.interruption = hold, Interruption(lost_event(hold))
+        self.hold, self.interruption = hold, Interruption(hold.stopping)
         self._is_opened = self._is_interruptible = True
         self._siblings.append(self)
 
@@ -59,7 +59,7 @@ class AsyncLockBlock:
     def end(self, error: BaseException | None) -> bool:
         """Close the block. `error` is the exception that it raised, if any.
 
-        Return True if that exception is a cancellation caused only by the loss of the lock.
+        Return True if that exception is a cancellation caused only by `Hold.stopping`.
         """
         with suppress(ValueError):
             self._siblings.remove(self)

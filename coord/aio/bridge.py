@@ -20,6 +20,7 @@ from coord._features.calls.caller import Caller, CallerVar, caller_of
 from coord._features.calls.steps import Steps
 from coord._features.checks import timeout_seconds
 from coord._features.coordinator import Coordinator
+from coord._features.losses import for_caller
 from coord._platform.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
@@ -79,7 +80,7 @@ class Bridge:
         # A forked child inherits the parent's pools, but not their threads.
         key = os.getpid(), pool
         executor = self._pools.get(key) or self._pools.setdefault(key, ThreadPoolExecutor(THREADS, "coord-aio"))
-        work = executor.submit(function)
+        work = executor.submit(for_caller(function))
         work.add_done_callback(self._end_threads_with_run)
         return work
 
@@ -208,6 +209,7 @@ def _release_threads(find: Callable[[], Bridge | None]) -> None:
 def spawn(function: Callable[[], T], execute: Callable[[Callable[[], None]], None] | None = None) -> Future[T]:
     """Run `function` on a new daemon thread, or through `execute`."""
     work: Future[T] = Future()
+    function = for_caller(function)
 
     def run() -> None:
         try:

@@ -20,8 +20,9 @@ from coord._features import guesses
 from coord._features import leadership as leaderships
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.held_work import working_under
-from coord._features.hold import why_not_held
+from coord._features.hold import lost_event, why_not_held
 from coord._features.leadership import Leader, Leadership, calls_of, may_work
+from coord._features.losses import report_loss
 from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
@@ -335,7 +336,7 @@ def leader_only(
             return None
 
         async def call_as(leadership: Leadership, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
-            interruption = Interruption(leadership.lost)
+            interruption = Interruption(lost_event(leadership))
             try:
                 with working_under(leadership):
                     result = await function.call_async(arguments, keywords, leadership=leadership)
@@ -343,6 +344,9 @@ def leader_only(
                 if interruption.end(error):
                     raise why_not_held(leadership) from None
                 raise
+            finally:
+                if interruption.interrupted:  # the function may have suppressed its cancellation
+                    report_loss()
             interruption.end(None)
             return result
 

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
 from coord._features.held_work import is_inside_work, working_under
-from coord._features.hold import lost_event
 from coord._features.jobs.admission import Acquire, Admission, Sleep
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
@@ -292,8 +291,8 @@ async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
 
 
 async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Awaitable[Any]]) -> Any:
-    """Await the job's function. If the hold is lost, cancel the function and raise LockLost."""
-    interruption = Interruption(lost_event(hold))
+    """Await the job's function. When `hold.stopping` is set, cancel the function and raise LockLost."""
+    interruption = Interruption(hold.stopping)
     _executing[run] = weakref.ref(this_task())
     try:
         run.holds.check()  # a cancellation would take effect only at the function's first `await`

@@ -18,7 +18,6 @@ from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coord._features.callables import Decorated
-from coord._features.hold import lost_event
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.records import JobRun, check_flag
 from coord._features.jobs.schedule import INJECTED, declare
@@ -88,7 +87,7 @@ class AsyncSchedule(Schedule):
             run.coroutine = weakref.ref(coroutine := _catch_exit(awaitable, exits))
             try:
                 with run.holds.cancellable():
-                    block_on(coroutine, self._callbacks.event_loop, "schedule", lost_event(hold))
+                    block_on(coroutine, self._callbacks.event_loop, "schedule", hold.stopping)
             except CancelledError:
                 hold.check()
                 raise

@@ -10,6 +10,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import Context
+from functools import partial
 from typing import Any, NoReturn
 
 from coord._backends.member import MemberBackend
@@ -19,6 +20,8 @@ from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
+from coord._features.losses import call_for, for_caller
+from coord._platform.observed_events import ObservedEvent
 from coord._platform.threads import Dispatcher, LoopFuture, Task, Waitable, Waiter, attempt, copy_error
 from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError, Unavailable
@@ -85,6 +88,10 @@ class VirtualEvent(threading.Event):
 
     def wait(self, timeout: float | None = None) -> bool:
         return self._runtime.wait(self.is_set, timeout, "this event")
+
+
+class _ObservedVirtualEvent(ObservedEvent, VirtualEvent):
+    """The observed event of a loop that runs in virtual time."""
 
 
 class _RejectingWaiters(list[Any]):
@@ -175,6 +182,9 @@ class VirtualLoop(Loop):
 
     def event(self) -> VirtualEvent:
         return VirtualEvent(self.runtime)
+
+    def observed_event(self) -> ObservedEvent:
+        return _ObservedVirtualEvent(self.runtime)
 
     def future(self) -> VirtualFuture:
         return VirtualFuture(self.dispatcher, self.runtime)
@@ -440,7 +450,8 @@ class VirtualTimeRuntime:
         """Run events until `condition()` is true. Return False if it is still false after `seconds` of virtual time."""
         self.check_thread()
         limit = _FOREVER_SECONDS if seconds is None else max(0.0, seconds)
-        if self.simulation.run_until(condition, self.now() + limit):
+        # The members run on this thread, but their checks are not those of a job that is waiting here.
+        if call_for(None, partial(self.simulation.run_until, for_caller(condition), self.now() + limit)):
             return True
         if seconds is None:
             raise RuntimeError(

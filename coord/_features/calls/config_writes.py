@@ -16,6 +16,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
+from coord._features.losses import report_loss
 from coord._platform.strings import plain
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 
@@ -147,6 +148,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
             "nothing was changed"
         )
     if status == replies.HOLD_GONE:
+        report_loss()
         lost = LeadershipLost if reply[1].startswith("election:") else LockLost
         raise lost(f"the transaction requires lock {reply[1]!r}, which is no longer held; nothing was changed")
     if id := replies.intent_in(reply):

@@ -13,6 +13,7 @@ from coord._features.fencing.memory import MemoryStore
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
 from coord._features.fencing.store import TokenStore, reject_stale
+from coord._features.losses import report_loss
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -115,7 +116,9 @@ class FenceGuard:
         other connections keep an SQLite database locked.
         """
         resource, token = _checked(resource, token)
-        return self._store.advance(resource, token) <= token
+        if not (is_accepted := self._store.advance(resource, token) <= token):
+            report_loss()
+        return is_accepted
 
     def check(self, resource: str, token: int) -> None:
         """Check `token` like `accept`, but raise StaleToken instead of returning False."""

@@ -12,13 +12,11 @@ import os
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 
 from coord._consensus.wire.job_items import set_of
 from coord._consensus.wire.job_summary import key_lock
 from coord._features.calls.caller import Caller, CallerVar, Jobs
-from coord._features.hold import LOSS_OBSERVERS, report_loss
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
@@ -29,6 +27,7 @@ from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, await
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
+from coord._features.losses import call_for, report_loss
 from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
@@ -212,11 +211,13 @@ class JobInvocation:
         A call's failure gets one attempt to be recorded, because the caller is about to raise `error`. Other results
         are retried for as long as the attempt may count. After that, a success raises LockLost.
         """
-        # An enclosing job's function learns of a loss only if this run raises LockLost.
-        context = copy_context()
-        context.run(LOSS_OBSERVERS.set, ())
+        losses = self.holds.losses
+        losses.close()
+        # An enclosing job's function learns of a loss only from the exception of this run.
+        if error is not None and losses.may_be_unfinished(self._store.clock()):
+            report_loss()
         try:
-            context.run(self._finish, error)
+            call_for(None, partial(self._finish, error))
         except LockLost:
             report_loss()
             raise
@@ -237,9 +238,13 @@ class JobInvocation:
             try:
                 if self.outcome == RAN:
                     self._ended_at = self._store.clock()
-                    self._count_run(failed=error is not None or self.is_cancelled)
+                    has_failed = error is not None or self.is_cancelled
+                    is_unfinished = not has_failed and self.holds.may_be_unfinished()
+                    self._count_run(failed=has_failed or is_unfinished)
                     if self.is_cancelled:
                         self._report_revocation()
+                    if is_unfinished:
+                        self.holds.reject_unfinished()
                     if error is None:
                         self._keep_recording(None, (*_TRANSIENT, QuotaExceeded))
                         self._log_result(None)  # not earlier, because a run without a record has not completed
@@ -374,7 +379,8 @@ class JobInvocation:
             count(self._caller, FAILED)
         if (loop := self._caller.loop) is not None:
             # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
-            seconds, urgent = loop.clock() - self._started_at, not self.is_in_background
+            seconds = self._seconds()
+            urgent = not self.is_in_background
             loop.engine.counters.job_ran(LOCK + set_of(self._period.name), seconds, failed=failed, urgent=urgent)
 
     def _keep_recording(self, failure: rules.Failure | None, transient: tuple[type[CoordError], ...]) -> None:

@@ -53,6 +53,7 @@ from coord._features.jobs.records import (
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, check_delay, labelled, publishing
+from coord._features.losses import report_skip
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -354,6 +355,8 @@ class JobSettings:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""
         report = JobRun(NOT_NOW, None) if run is None else JobRun(run.outcome, run.key, result)
         count(self.caller, report.outcome)
+        if report.outcome == BUSY:
+            report_skip(self.caller.loop)
         return report
 
 

@@ -1,7 +1,7 @@
 """Keeps the locks of a run, and acquires them again if an outage ends the session of a worker that survives.
 
 The attempt still counts if its record is unchanged once the locks are held again, because no other worker has then
-started that period. An attempt that may have noticed the loss never counts, because it may have skipped work.
+started that period. `coord._features.losses` decides whether the attempt may have skipped work instead.
 """
 
 from __future__ import annotations
@@ -11,18 +11,29 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.hold import Hold, end_of, give_up, lapse, lease_of, lost_event, request_of
+from coord._features.hold import (
+    Hold,
+    end_of,
+    give_up,
+    lapse,
+    lease_of,
+    lose_stopped,
+    must_stop,
+    report_to,
+    request_of,
+)
 from coord._features.jobs import rules
 from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.lock import Lock, new_request
+from coord._features.losses import RunLosses
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 
@@ -67,7 +78,7 @@ class RunHolds:
         self.is_recorded = False
         self._has_ended = False
         self._forfeited = _FORFEITED.get(caller)
-        self._is_noticed = not period.is_resumable
+        self.losses = RunLosses(store.loop, lease_of(self.first), takes_hold=not period.is_resumable)
         self._is_cancellable = False
         self._record: dict[str, Any] = {}
         self._on_revoked: Callable[[], None] = lambda: None
@@ -88,36 +99,54 @@ class RunHolds:
 
     @property
     def may_resume(self) -> bool:
-        return not (self._has_ended or self._is_noticed)
+        return not self._has_ended and self.losses.allows_new_hold
 
     def watch(self, record: dict[str, Any], on_revoked: Callable[[], None]) -> None:
         """Start to handle losses. The attempt has stored `record`. `on_revoked` is called on a thread of its own."""
         self._record = record
         self._on_revoked = on_revoked
+        report_to(self.first, self.losses)
         self._watch_latest()
-
-    def notice_loss(self) -> None:
-        """Record that the job's function may know of a lost lock."""
-        self._is_noticed = True
 
     @contextmanager
     def cancellable(self) -> Iterator[None]:
-        """Mark a block whose task is cancelled if the first hold is lost."""
+        """Mark a block whose task is cancelled when `stopping` of the first hold is set."""
         self._is_cancellable = True
         try:
             yield
         finally:
             self._is_cancellable = False
-            if lost_event(self.first).is_set():
-                self.notice_loss()
+            if must_stop(self.first):
+                self.losses.report()
+                self._forfeit()
+                lose_stopped(self.first)
 
     def check(self) -> None:
         """Raise LockLost unless the attempt may record its result now."""
-        if self._is_noticed and self.hold is not self.first:
+        if not self.losses.allows_new_hold and self.hold is not self.first:
             self.give_up()
             self.first.check()
         for hold in reversed(self._store.holds):
             hold.check()
+
+    def may_be_unfinished(self) -> bool:
+        """Return whether the function may have returned early. Blocks for at most the length of a lease."""
+        loop = self._store.loop
+        with suppress(CoordError):  # a coordinator that stops also ends the lease
+            self.losses.await_verdict(loop)
+        return self.losses.may_be_unfinished(loop.clock())
+
+    def reject_unfinished(self) -> NoReturn:
+        """End the attempt without a result, and raise LockLost."""
+        self._forfeit()
+        if end_of(self.first):
+            self.first.check()  # its error has the reason
+        lose_stopped(self.first)
+        raise LockLost(
+            f"The run of job {self._period.name!r} for period {self._period.key!r} does not count. Its lease ran out, "
+            "and its function saw a lost lock, leadership or session, so it may have returned early. The period can "
+            "run again if it has attempts left."
+        )
 
     def pause(self) -> None:
         """Block until the holds may have changed, for at most a second."""
@@ -162,7 +191,7 @@ class RunHolds:
 
     def _resume(self, holds: list[Hold]) -> None:
         period = self._period
-        if self._is_noticed:
+        if not self.losses.allows_new_hold:
             self._refuse("its function may have noticed the loss")
             return
         store = CoordinatorStore(self._caller, loop=self._store.loop)
@@ -181,8 +210,9 @@ class RunHolds:
                 self._store.holds = holds
                 _log.warning(
                     "Job %r has its lock again, and the result of its run for period %r counts. A return counts as a "
-                    "success, even if the function stopped early because of a flag of its own. Give such a function a "
-                    "`hold` parameter and check that hold, so that an interrupted run is repeated.",
+                    "success, even if the function stopped early for a reason that coord cannot see: the application's "
+                    "own flag, a check on another thread, a config key, or an error that the function caught. Give "
+                    "such a function a `hold` parameter and check that hold, so that an interrupted run is repeated.",
                     period.name,
                     period.key,
                 )
@@ -214,7 +244,7 @@ class RunHolds:
         # The state must change first, because other threads read it as soon as they see the loss.
         self.is_revoked = reason == REVOKED
         lost = self._latest
-        if self._is_noticed or self._is_cancellable or not self._is_outage(hold, reason):
+        if not self.losses.allows_new_hold or self._is_cancellable or not self._is_outage(hold, reason):
             self._forfeit()
         else:
             # The priority puts this run before the waiting calls of all releases.

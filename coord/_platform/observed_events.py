@@ -1,0 +1,69 @@
+"""Events that report when a caller finds them set, and flags that create such an event only on demand."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from coord._platform.threads import ReentrantEvent
+
+if TYPE_CHECKING:
+    from threading import Event as _Base
+else:
+    _Base = object  # gevent may replace `threading.Event` between the imports of the mixin and of the other base class
+
+
+class ObservedEvent(_Base):
+    """A mixin that calls `on_seen`, on the caller's thread, whenever `is_set` or `wait` returns True."""
+
+    on_seen: Callable[[], None]
+
+    def is_set(self) -> bool:
+        if is_set := super().is_set():
+            self.on_seen()
+        return is_set
+
+    def wait(self, timeout: float | None = None) -> bool:
+        if is_set := super().wait(timeout):
+            self.on_seen()
+        return is_set
+
+
+class ObservedReentrantEvent(ObservedEvent, ReentrantEvent):
+    """The observed event of a loop that runs in real time."""
+
+
+class Flag:
+    """A flag that is set once. Most holds never need an event for theirs, and events are expensive to create."""
+
+    __slots__ = ("_box", "is_set")
+
+    def __init__(self) -> None:
+        self.is_set = False
+        #: The first `setdefault` wins, without a mutex that a signal handler could interrupt.
+        self._box: dict[str, threading.Event] = {}
+
+    @property
+    def has_event(self) -> bool:
+        return bool(self._box)
+
+    def set(self) -> None:
+        self.is_set = True
+        if self._box:
+            self._box["event"].set()
+
+    def event(self, new_event: Callable[[], ObservedEvent], on_seen: Callable[[], None]) -> threading.Event:
+        """Return the event that follows this flag. Only the first call uses the arguments."""
+        if not self._box:
+            new = new_event()
+            new.on_seen = on_seen
+            if self.is_set:  # before another thread can see the event
+                new.set()
+            self._box.setdefault("event", new)
+            if self.is_set:  # `set` may have found no event meanwhile
+                self.set()
+        return self._box["event"]
+
+    def replace_event(self, event: threading.Event) -> None:
+        self._box["event"] = event

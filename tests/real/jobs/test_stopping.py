@@ -1,0 +1,114 @@
+"""Tasks whose lease runs out, although their session survives. `simulated/api/test_stopping.py` has the timing."""
+
+import asyncio
+import math
+from contextlib import suppress
+
+import pytest
+
+import coord
+import coord.aio
+from coord._features.calls.caller import caller_of
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+
+
+@pytest.fixture
+def run(tmp_path):
+    async def main(test):
+        async with coord.aio.open(data_dir=tmp_path, registry=None, options=STEADY, mode="thread") as here:
+            await asyncio.wait_for(test(here), MAX_WAIT)
+
+    return lambda test: asyncio.run(main(test))
+
+
+def suspend(here):
+    """Let the lease run out, and stop renewing it."""
+    loop = caller_of(here.sync).running_loop()
+
+    def age():
+        own = loop.engine.own
+        own.beat_by = 0
+        own._sent.clear()
+        own.lease.confirmed_at = loop.engine.now - STEADY.lease - 0.01
+        own.notify_watchers()
+
+    loop.call(age, MAX_WAIT)
+
+
+def recover(here):
+    loop = caller_of(here.sync).running_loop()
+    here.session.beat(math.inf)
+    loop.post(loop.engine.own.renew_now)
+    until(lambda: loop.engine.lease.is_valid(loop.clock()), "the lease is renewed")
+
+
+@pytest.mark.parametrize("ending", ["raises", "returns", "releases"])
+def test_a_cancelled_block_keeps_the_lock_during_its_cleanup_and_raises(run, ending):
+    async def test(here):
+        lock = here.lock("lock", lock_delay=0.2)
+        with pytest.raises(coord.LockLost):
+            async with lock as hold:
+                suspend(here)
+                try:
+                    await asyncio.Event().wait()
+                except asyncio.CancelledError:
+                    recover(here)
+                    assert await here.lock("lock").acquire(blocking=False) is None
+                    if ending == "releases":
+                        await lock.release()
+                    if ending != "returns":
+                        raise
+        assert hold.stopping.is_set()
+        assert await here.lock("lock").acquire()
+
+    run(test)
+
+
+@pytest.mark.parametrize("kind", ["once", "lock_per_key", "schedule"])
+@pytest.mark.parametrize("swallowed", [(), (asyncio.CancelledError,)])
+def test_a_cancelled_job_is_repeated_although_its_lease_recovers(run, kind, swallowed):
+    runs = []
+
+    async def test(here):
+        async def work():
+            runs.append(1)
+            if len(runs) == 1:
+                suspend(here)
+                try:
+                    with suppress(*swallowed):
+                        await asyncio.Event().wait()
+                finally:
+                    recover(here)
+
+        if kind == "schedule":
+            job = here.schedule("job", "0 0 29 2 *", immediately=True, lock_delay=0.2)(work)
+            await asyncio.to_thread(until, job.sync.last_success, "a run counts")
+        else:
+            job = here.once("job", key="1", on_busy="wait", lock_delay=0.2, lock_per_key=kind != "once")(work)
+            with pytest.raises(coord.LockLost):
+                await job()
+            await job()
+
+    run(test)
+    assert len(runs) == 2
+
+
+def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):
+    async def test(here):
+        @here.leader_only("leader")
+        async def handle_row():
+            return True
+
+        @here.once("job", key="1", lock_delay=60)
+        async def job():
+            suspend(here)
+            assert await handle_row() is None
+            recover(here)
+
+        while not await handle_row():
+            await asyncio.sleep(0.05)
+        with pytest.raises(coord.LockLost, match="does not count"):
+            await job()
+
+    run(test)

@@ -220,6 +220,11 @@ class Loop:
         return self._engine
 
     @property
+    def has_engine(self) -> bool:
+        """False during the first part of a start, which can be slow, as when the member loads its data."""
+        return self._engine is not None
+
+    @property
     def running(self) -> bool:
         return self._ready.is_set() and not self._closed and self._problem is None
 

@@ -21,13 +21,13 @@ from coord._client.lease import JEOPARDY
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.calls.losses import next_moment
 from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import lapse, request_of, retire
 from coord._features.jobs.stacks import stack_of
 from coord._features.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
 from coord._features.lock import ELECTION, lock_delay
-from coord._features.losses import next_moment
 from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.work import AsyncHook, Work, WorkCall
 from coord._features.work_failures import record_failure

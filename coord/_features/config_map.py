@@ -30,9 +30,9 @@ from coord._features.calls.config_writes import (
     put_arguments,
     renew_arguments,
 )
+from coord._features.calls.losses import call_for
 from coord._features.hold import Hold, requirement
 from coord._features.lock import Lock, abandon
-from coord._features.losses import call_for
 from coord._features.signatures import Updated
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync

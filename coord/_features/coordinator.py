@@ -333,7 +333,8 @@ class Coordinator:
             sequence of tokens. All users of the lock must pass the same number.
         priority: a number from -1000 to 1000. Requests with a higher priority are granted first.
         lock_delay: how long the lock stays unavailable after its holder is lost without releasing it, from 0 to 60
-            seconds. Defaults to the smaller of `session_ttl` and `ttl`, or to 0 if `fenced` is true.
+            seconds. Defaults to the smaller of `session_ttl` and `ttl`, or to 0 if `fenced` is true. `hold.stopping`
+            is set once the hold has been invalid for half of this time.
         fenced: declare that every protected resource checks fencing tokens, so no lock-delay is needed.
         reclaim: skip a lock-delay that was caused by the loss of a holder with this coordinator's name.
         timeout: how many seconds a `with` statement waits for the lock before it raises LockTimeout. -1 waits forever,

@@ -17,6 +17,7 @@ from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_M
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.caller import Caller, HasCaller, caller_of
+from coord._features.calls.losses import CURRENT_RUN, call_for, report_loss
 from coord._features.candidate import (
     CLOSED,
     ELECTIONS,
@@ -32,7 +33,6 @@ from coord._features.held_work import working_under
 from coord._features.hold import why_not_held
 from coord._features.leadership import Leader, Leadership, Observation, calls_of, encode, on_read, read
 from coord._features.lock import ELECTION, check_delay, default_delay, gate_notice
-from coord._features.losses import CURRENT_RUN, call_for, report_loss
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in

@@ -24,9 +24,9 @@ from coord._durations import in_seconds
 from coord._features import blocks
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_release
+from coord._features.calls.losses import CURRENT_RUN, RunLosses, report_loss, report_watching
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.checks import FOREVER, check_ttl
-from coord._features.losses import CURRENT_RUN, RunLosses, report_loss, report_watching
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.observed_events import Flag
@@ -473,7 +473,7 @@ class Hold:
 
 
 def is_held(hold: Hold) -> bool:
-    """Return `hold.held()` for coord's own use, without reporting a loss to `coord._features.losses`."""
+    """Return `hold.held()` for coord's own use, without reporting a loss to `coord._features.calls.losses`."""
     lease = hold._request.lease
     now = hold._loop.clock()
     is_valid = not hold._end and lease is not None and lease.is_valid(now) and now < hold._request.until

@@ -332,7 +332,7 @@ class Coordinator:
     ) -> AsyncDecorator[None]:
         """Decorate a coroutine function so that each call holds the lock. The function runs in the caller's task.
 
-        If the lock is lost, the function is cancelled and the call raises LockLost.
+        When `hold.stopping` is set, the function is cancelled and the call raises LockLost.
         """
         return locks.locked(
             self._bridge,
@@ -371,8 +371,8 @@ class Coordinator:
         `key` is required without `lock_per_key`, and may be a coroutine function.
         `await job.run(...)` returns the `JobRun`.
 
-        Cancelling a call cancels the function, records the run as failed and releases the lock. If the lock is lost,
-        the function is cancelled and the call raises LockLost.
+        Cancelling a call cancels the function, records the run as failed and releases the lock. When
+        `hold.stopping` is set, the function is cancelled and the call raises LockLost.
         """
         return once(
             self._bridge,
@@ -410,8 +410,9 @@ class Coordinator:
 
         Each run happens in only one of the processes that declare the schedule.
 
-        Each run is a task on the coordinator's event loop, and is cancelled if the lock is lost. A process starts no
-        runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's task.
+        Each run is a task on the coordinator's event loop, and is cancelled when `hold.stopping` is set. A process
+        starts no runs while that loop is not running. `await job(due=...)` runs a due time manually, in the caller's
+        task.
         """
         return schedule(
             self._bridge,

@@ -149,7 +149,7 @@ class Caller:
 
     def loses_state_at_stop(self) -> bool:
         """Return whether a restart would end something: a hold, a watch, a membership or an ephemeral key."""
-        if self._owns_state or (self.loop is not None and self.loop.engine.requests.held):
+        if self._owns_state or ((loop := self.loop_with_engine) is not None and loop.engine.requests.held):
             return True
         return any(isinstance(each, _Inheritable) and each._ends_at_stop() for each in self._registrations.all())
 
@@ -218,6 +218,12 @@ class Caller:
     def has_started(self) -> bool:
         """Whether the current run has a loop that calls can use without waiting. That loop may have ended."""
         return self.loop is not None and not self.lifecycle.start_pending
+
+    @property
+    def loop_with_engine(self) -> Loop | None:
+        """The loop, or None until it has an engine. This is for code that must not wait for a start."""
+        loop = self.loop
+        return loop if loop is not None and loop.has_engine else None
 
     @property
     def is_deferred(self) -> bool:
@@ -447,7 +453,7 @@ class Caller:
         error = self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
             return Unavailable(_NO_TIME, leader=error.leader)
-        refusal = None if self.loop is None else self.loop.engine.own.refusal
+        refusal = None if (loop := self.loop_with_engine) is None else loop.engine.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):
             return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
         return error

@@ -16,7 +16,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
-from coord._features.losses import report_loss
+from coord._features.calls.losses import report_loss
 from coord._platform.strings import plain
 from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
 

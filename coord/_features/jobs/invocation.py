@@ -17,6 +17,7 @@ from functools import partial
 from coord._consensus.wire.job_items import set_of
 from coord._consensus.wire.job_summary import key_lock
 from coord._features.calls.caller import Caller, CallerVar, Jobs
+from coord._features.calls.losses import call_for, report_loss
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
@@ -27,7 +28,6 @@ from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, await
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._features.losses import call_for, report_loss
 from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
@@ -377,7 +377,7 @@ class JobInvocation:
     def _count_run(self, *, failed: bool) -> None:
         if failed:
             count(self._caller, FAILED)
-        if (loop := self._caller.loop) is not None:
+        if (loop := self._caller.loop_with_engine) is not None:
             # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
             seconds = self._seconds()
             urgent = not self.is_in_background
@@ -458,6 +458,6 @@ def declare(caller: Caller, name: str) -> None:
 
 def count(caller: Caller, outcome: str) -> None:
     """Count a job invocation in the metrics."""
-    loop = caller.loop
+    loop = caller.loop_with_engine
     if loop is not None:
         loop.engine.counters.job_called(outcome)

@@ -27,6 +27,7 @@ from coord._consensus.wire.job_summary import key_lock, summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.calls.losses import report_skip
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
 from coord._features.held_work import working_under
 from coord._features.jobs.controls import JobControls
@@ -53,7 +54,6 @@ from coord._features.jobs.records import (
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, check_delay, labelled, publishing
-from coord._features.losses import report_skip
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log

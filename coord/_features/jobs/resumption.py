@@ -1,7 +1,7 @@
 """Keeps the locks of a run, and acquires them again if an outage ends the session of a worker that survives.
 
 The attempt still counts if its record is unchanged once the locks are held again, because no other worker has then
-started that period. `coord._features.losses` decides whether the attempt may have skipped work instead.
+started that period. `coord._features.calls.losses` decides whether the attempt may have skipped work instead.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from coord._client.lease import LAPSED, REVOKED
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
+from coord._features.calls.losses import RunLosses
 from coord._features.hold import (
     Hold,
     end_of,
@@ -33,7 +34,6 @@ from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.lock import Lock, new_request
-from coord._features.losses import RunLosses
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 

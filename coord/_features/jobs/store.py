@@ -221,6 +221,6 @@ class CoordinatorStore:
 
     def _report(self, path: str, value: object, *revisions: int) -> None:
         """Pass a value to the metrics of a client, which has no copy of the config map. See `read_run`."""
-        loop = self._caller.loop
+        loop = self._caller.loop_with_engine
         if loop is not None and (listener := loop.engine.counters.record_listener) is not None:
             listener(path, value, *revisions)

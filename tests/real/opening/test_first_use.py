@@ -13,6 +13,7 @@ import pytest
 import coord
 import coord.aio
 from coord._backends.shared import SharedBackend
+from coord._client.loop import Loop
 from coord._features.calls import caller
 from opening.conftest import SMALL
 from support.public_parameters import parameters
@@ -148,6 +149,37 @@ def test_each_call_ends_at_its_own_timeout(opened, finish, api):
     finish.set()
     until(lambda: not here._caller.lifecycle.start_pending, "the start ends without another call")
     assert here.config.get("k") is None
+
+
+def test_calls_time_out_while_the_loop_has_no_engine(opened, monkeypatch):
+    set_up = Loop._set_up
+    finish = threading.Event()
+    here = opened(**PATIENT)
+
+    def slow_set_up(loop):
+        if loop is here._caller.loop:
+            finish.wait(MAX_WAIT)
+        set_up(loop)
+
+    def outcome(call):
+        try:
+            return call(here, 0.01)
+        except coord.CoordError as error:
+            return type(error)
+
+    monkeypatch.setattr(Loop, "_set_up", slow_set_up)
+    monkeypatch.setattr(caller, "RESPONSE_SECONDS", 0.0)
+    try:
+        assert not here.wait_ready(0.01)
+        until(lambda: here._caller.loop, "the start has created its loop")
+        found = {name: outcome(call) for name, (call, _) in CALLS.items()}
+        assert found == {name: expected for name, (_, expected) in CALLS.items()}
+        with pytest.raises(coord.LockTimeout, match="still starting"):
+            entered(here.lock("l", timeout=0.01))
+        assert here.once("job", key=lambda: None)(lambda: None).run().outcome == "not_now"
+    finally:
+        finish.set()
+    assert here.wait_ready(MAX_WAIT)
 
 
 def test_a_call_without_a_timeout_parameter_waits_for_the_default_timeout(opened, finish):

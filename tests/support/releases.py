@@ -12,8 +12,9 @@ from support.checkout import ROOT
 RELEASE_0_3 = "3cc4c0be"
 RELEASE_0_4 = "9e52bd75"
 RELEASE_0_5 = "c143d80a"
+RELEASE_0_6 = "5d46b456"
 #: The latest release, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_5
+PREVIOUS = RELEASE_0_6
 
 
 def unpack(commit: str, parent: Path) -> Path:

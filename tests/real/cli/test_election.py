@@ -17,7 +17,7 @@ from cli.deployments import DEPLOYMENTS, STORES, Group, Servers
 from cli.harness import error_line, output, parsed
 from coord._platform import logs
 from support.node_group import STEADY
-from support.releases import PREVIOUS, unpack
+from support.releases import RELEASE_0_5, unpack
 from support.waiting import MAX_WAIT, until
 
 embedded = pytest.mark.parametrize("group", ["embedded"], indirect=True)
@@ -208,8 +208,8 @@ with coord.connect(sys.argv[1], group=sys.argv[2], name="old", timeout=60) as he
 
 
 @embedded
-def test_a_leader_of_the_previous_release_times_out(group, tmp_path_factory):
-    release = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
+def test_a_leader_of_a_release_without_transfers_times_out(group, tmp_path_factory):
+    release = unpack(RELEASE_0_5, tmp_path_factory.getbasetemp())
     command = [sys.executable, "-c", OLD_LEADER, group.address, group.name]
     with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=release):
         await_candidates(group, 1)

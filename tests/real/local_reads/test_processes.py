@@ -18,7 +18,7 @@ from coord.testing.history import GET, History
 from coord.testing.revisions import check_revisions
 from support.pausing import pause
 from support.ports import free_addresses
-from support.releases import PREVIOUS, unpack
+from support.releases import RELEASE_0_5, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has direct connections")
@@ -60,7 +60,7 @@ def remember(here, key):
 # On a busy machine, six rounds in one test exceed the time limit of a test.
 @pytest.mark.parametrize("rounds", [1, *(pytest.param(2, id=f"2-{run}", marks=pytest.mark.slow) for run in "abc")])
 def test_plain_reads_on_one_host_stay_linearizable(tmp_path, tmp_path_factory, rounds):
-    previous = unpack(PREVIOUS, tmp_path_factory.getbasetemp())
+    previous = unpack(RELEASE_0_5, tmp_path_factory.getbasetemp())  # the last release without local reads
     settings = {"data_dir": str(tmp_path / "data")}
     with ExitStack() as stack:
         workers = []

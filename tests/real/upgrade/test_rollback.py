@@ -19,7 +19,7 @@ from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
 from support.node_group import STEADY
 from support.ports import free_addresses
-from support.releases import PREVIOUS, unpack
+from support.releases import PREVIOUS, RELEASE_0_5, unpack
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 from upgrade.test_workers import RELEASES
@@ -75,8 +75,8 @@ class Fleet(ExitStack):
 
 
 @pytest.fixture
-def fleet(tmp_path_factory):
-    with Fleet(unpack(PREVIOUS, tmp_path_factory.getbasetemp())) as fleet:
+def fleet(request, tmp_path_factory):
+    with Fleet(unpack(getattr(request, "param", PREVIOUS), tmp_path_factory.getbasetemp())) as fleet:
         yield fleet
 
 
@@ -103,6 +103,7 @@ def test_an_upgrade_and_a_rollback_lose_no_write_and_repeat_no_run(fleet, deploy
         assert len(runs) == len(set(runs)), f"{job} was repeated"
 
 
+@pytest.mark.parametrize("fleet", [RELEASE_0_5], indirect=True)
 def test_lock_per_key_works_through_a_previous_member_and_excludes_the_commands_of_both_releases(fleet):
     settings = fleet.settings("one machine")[0]
     fleet.await_progress([fleet.start(settings, is_new=False)])

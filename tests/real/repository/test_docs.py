@@ -171,8 +171,38 @@ asyncio.run(serve())
 """
 
 
+#: Resigns during a blocking step, while another candidate waits.
+HAND_OVER = """
+import asyncio, threading
+import coord.aio
+here = coord.aio.from_env(data_dir="shared")
+started = threading.Event()
+may_end = threading.Event()
+def fetch_mail():
+    started.set()
+    may_end.wait()
+    print("fetched")
+{code}
+async def main():
+    async with here:
+        await asyncio.to_thread(started.wait)
+        transfer = asyncio.create_task(election.resign())
+        asyncio.get_running_loop().call_later(1, may_end.set)
+        async with here.election("leader").lead():
+            print("succeeded")
+        await transfer
+election.volunteer()
+asyncio.run(main())
+"""
+
+
+def test_blocking_work_ends_before_the_handover(workdir: Path) -> None:
+    code = blocks(read("asyncio"))[1].replace("@here.on_leader", "@(election := here.election('leader')).on_elected")
+    assert forked_output(HAND_OVER.format(code=code), workdir).endswith("fetched\nsucceeded\n")
+
+
 def test_the_code_for_asyncio(workdir: Path) -> None:
-    lifespan, shards = blocks(read("asyncio"))
+    lifespan, _, shards = blocks(read("asyncio"))
     for position in (1, 2):  # the second run continues from the checkpoint
         assert re.fullmatch(rf"{{0: '.+'}}\n{position}\n", forked_output(shards, workdir))
     assert (

@@ -38,8 +38,10 @@ _log = logs.Log("coord.host")
 #: Seconds between two checks for a signal.
 _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 1.0
-#: Seconds that Python gets for its exit after the grace period, and that leftover threads get to end.
+#: Seconds that Python gets for its exit after the grace period.
 _EXIT_SECONDS = 3.0
+#: Seconds after which a warning names the threads that delay the exit.
+_THREAD_WARNING_SECONDS = 3.0
 _HANGUP = available("SIGHUP")
 
 
@@ -64,7 +66,8 @@ def add_parser(subparsers: Subparsers) -> None:
         type=seconds,
         default=FINISH_SECONDS,
         metavar="DURATION",
-        help=f"how long running work may take after the signal, such as 90 or 10m (default: {FINISH_SECONDS:g} s)",
+        help="how long running work and non-daemon threads may take after the signal, such as 90 or 10m "
+        f"(default: {FINISH_SECONDS:g} s)",
     )
     parser.set_defaults(func=worker)
 
@@ -87,6 +90,8 @@ class _Worker:
     def __init__(self, name: str, grace: float) -> None:
         self._name = name
         self._grace = grace
+        #: The end of the grace period. An application that fails to load has run no work, and gets no grace period.
+        self._deadline = clock()
         self._is_loading = True
         self._has_signal = False
         self._is_exit_blocked = False
@@ -150,14 +155,20 @@ class _Worker:
             sys.exit(OK)
 
     def exit_despite_threads(self) -> None:
-        """Interrupt Python's wait for leftover threads, as Ctrl-C would. The exit handlers and the exit code remain."""
+        """Interrupt Python's wait for leftover threads after the grace period. The exit handlers still run."""
         self._is_loading = False
         threading.main_thread().join()
         threads = application_threads()
-        time.sleep(_EXIT_SECONDS)
+        time.sleep(_THREAD_WARNING_SECONDS)
         if names := ", ".join(thread.name for thread in threads if thread.is_alive()):
-            _log.warning("These threads delay the exit: %s. Stop them in the factory's teardown.", names)
+            _log.warning(
+                "These threads delay the exit: %s. They have %.0f s left. Stop them in the factory's teardown.",
+                names,
+                max(0.0, self._deadline - clock()),
+            )
             logs.flush(_EXIT_SECONDS)
+        time.sleep(max(0.0, self._deadline - clock()))
+        if any(thread.is_alive() for thread in threads):
             sys.unraisablehook = lambda interruption: None
             self._is_exit_blocked = bool(_HANGUP)  # on Windows, `kill` runs no handler
             while self._is_exit_blocked:  # the signal may reach another thread, which does not wake the main thread
@@ -171,9 +182,9 @@ class _Worker:
             time.sleep(_POLL_SECONDS)
         failure = None if self._has_signal else serving.exception()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
-        deadline = clock() + self._grace
+        self._deadline = clock() + self._grace
         here.stop(self._grace)
-        spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
+        spawn(lambda: _exit_after_grace(self._deadline, OK if failure is None else FAILED))
         if failure is not None:
             raise failure
 

@@ -80,25 +80,49 @@ async def job():
         assert "may run again elsewhere: stuck" in server.log()
 
 
-@pytest.mark.parametrize(("name", "code"), [("shop:here", 0), ("shop:fail", 1), ("shop:missing", 2)])
-def test_a_leftover_thread_does_not_keep_the_process(directory, name, code):
+@pytest.mark.parametrize(
+    ("name", "grace", "code"), [("shop:here", "1", 0), ("shop:fail", "1h", 1), ("shop:missing", "1h", 2)]
+)
+def test_a_leftover_thread_does_not_keep_the_process(directory, name, grace, code):
     source = """
-coord.cli.worker._EXIT_SECONDS = 0.1
+coord.cli.worker._THREAD_WARNING_SECONDS = 0.1
+coord.cli.worker._EXIT_SECONDS = 3600
 threading.Thread(target=threading.Event().wait).start()
 here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
 fail = lambda: 1 / 0
 import atexit
 atexit.register(say, "flushed")
 """
-    with worker(directory, source, name, "--grace", "1h") as server:
+    with worker(directory, source, name, "--grace", grace) as server:
         assert server.process.wait(MAX_WAIT) == code
         assert "<flushed>" in server.log()
+
+
+def test_a_leftover_thread_is_named_and_has_the_grace_period(directory):
+    source = """
+coord.cli.worker._THREAD_WARNING_SECONDS = 0
+
+def send():
+    while not os.path.exists("finish"):
+        time.sleep(0.05)
+    time.sleep(1)
+    say("sent")
+
+threading.Thread(target=send, name="mailer").start()
+here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+"""
+    with worker(directory, source, "shop:here", "--grace", "1h") as server:
+        await_log(server, "These threads delay the exit: mailer.")
+        (directory / "finish").touch()
+        assert server.process.wait(MAX_WAIT) == 0
+        assert "<sent>" in server.log()
 
 
 def test_a_slow_exit_handler_has_the_grace_period(directory):
     source = """
 import atexit
 coord.cli.worker._EXIT_SECONDS = 0
+coord.cli.worker._THREAD_WARNING_SECONDS = 0
 atexit.register(lambda: (time.sleep(0.2), say("flushed")))
 """
     with worker(directory, source, "shop:here", "--grace", "1h") as server:

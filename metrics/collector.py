@@ -20,6 +20,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
+from coord._platform.interrupts import call_locked
 from coord.metrics.families import FAMILIES, Family, Key
 from coord.metrics.siblings import SiblingSource
 
@@ -192,9 +193,4 @@ def _is_free(registry: CollectorRegistry) -> bool:
     The registry's public methods have no timeout, so this function uses the private lock.
     """
     lock = getattr(registry, "_lock", None)
-    if lock is None:
-        return True
-    free: bool = lock.acquire(timeout=_BUSY_SECONDS)
-    if free:
-        lock.release()
-    return free
+    return lock is None or call_locked(lock, lambda: None, _BUSY_SECONDS)

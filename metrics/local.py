@@ -6,6 +6,7 @@ import os
 import threading
 
 from coord._platform.clock import clock
+from coord._platform.interrupts import call_locked
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryNameStore
@@ -28,19 +29,12 @@ class LocalSource:
 
         Call this about once a second.
         """
-        if self._totals.events and self._updating.acquire(blocking=False):
-            try:
-                self._totals.update()
-            finally:
-                self._updating.release()
+        if self._totals.events:
+            call_locked(self._updating, self._totals.update, 0)
 
     def read(self) -> dict[Key, float]:
         if os.getpid() != self._pid:
             return {}  # a forked child has only a copy, which no longer changes
         reading = self._reader.read()
-        if self._updating.acquire(timeout=_BUSY_SECONDS):
-            try:
-                self._totals.update(reading)
-            finally:
-                self._updating.release()
+        call_locked(self._updating, lambda: self._totals.update(reading), _BUSY_SECONDS)
         return with_labels(self._totals.sample(reading), self._totals.table, clock())

@@ -6,6 +6,8 @@ import os
 import threading
 from abc import ABC, abstractmethod
 
+from coord._platform.threads import ReentrantEvent
+
 
 class PeriodicWriter(ABC):
     """Calls `_write` every `interval` seconds, from `start` until `close`."""
@@ -13,7 +15,7 @@ class PeriodicWriter(ABC):
     def __init__(self, thread_name: str, interval: float) -> None:
         self._interval = interval
         self._pid = os.getpid()
-        self._stopping = threading.Event()
+        self._stopping = ReentrantEvent()
         self._thread = threading.Thread(target=self._run, name=thread_name, daemon=True)
 
     def start(self) -> None:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from importlib.util import module_from_spec
 
 import coord._version as version
@@ -17,8 +16,7 @@ _importing = forks.ForkGuard()
 _checked: set[str] = set()
 
 
-@contextmanager
-def loading(backend: Store) -> Iterator[None]:
+def loading(backend: Store) -> AbstractContextManager[object]:
     """Check that a backend can be imported. Put the import inside this context manager.
 
     Raises ConfigurationError if the backend's extra is not installed. Raises ImportError if the installed release of
@@ -30,7 +28,7 @@ def loading(backend: Store) -> Iterator[None]:
             (_check_urllib3 if backend == "etcd" else _check_psycopg)()
             _check_release(backend)
             _checked.add(backend)
-        yield
+    return _importing.lock  # a generator would keep the lock if an interrupt skipped its end
 
 
 def _check_psycopg() -> None:

@@ -30,6 +30,7 @@ from coord._consensus.wire.job_state import (
 from coord._consensus.wire.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
 from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
+from coord._platform.interrupts import call_locked
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.
@@ -59,7 +60,7 @@ class JobIndex:
         self._updating = threading.Lock()
         #: By first key.
         self._blocks: dict[str, _JobBlock] = {}
-        #: The steps that remain of the current scan, and the store's revision when that scan started.
+        #: The steps that remain of the current scan, and the store's revision when the last complete scan started.
         self._scan: Iterator[int] = iter(())
         self._revision = 0
         self._latest: list[StoredRun] = []
@@ -69,15 +70,13 @@ class JobIndex:
 
         complete: block until the result is current. Never set this on the event loop.
         """
-        if self._updating.acquire(timeout=_BUSY_SECONDS if complete else 0):
-            try:
-                if self._advance(complete) and self._revision != self._store.revision:
-                    self._revision = self._store.revision
-                    self._scan = self._steps()
-                    self._advance(complete)
-            finally:
-                self._updating.release()
+        call_locked(self._updating, lambda: self._update(complete), _BUSY_SECONDS if complete else 0)
         return self._latest
+
+    def _update(self, complete: bool) -> None:
+        if self._advance(complete) and self._revision != self._store.revision:
+            self._scan = self._steps()
+            self._advance(complete)
 
     def _advance(self, complete: bool) -> bool:
         """Continue the current scan, and return whether it has finished."""
@@ -90,6 +89,7 @@ class JobIndex:
 
     def _steps(self) -> Iterator[int]:
         """Scan all records and update the result. After decoding a block, yield its number of records."""
+        revision = self._store.revision
         blocks = {}
         has_changed = False
         for keys in self._store.key_blocks(RECORDS):
@@ -102,6 +102,7 @@ class JobIndex:
             blocks[keys[0]] = block
         if has_changed or len(blocks) != len(self._blocks):
             self._blocks, self._latest = blocks, _merge(blocks.values())
+        self._revision = revision  # last, so that an interrupted scan is repeated
 
 
 class JobMember(Protocol):

@@ -16,9 +16,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar
+from itertools import repeat
+from operator import methodcaller
+from typing import Generic, Protocol, TypeVar
 
 from coord._platform import gil
+from coord._platform.interrupts import Mutex, acquire_into
 from coord._platform.modules import imported
 
 T = TypeVar("T")
@@ -76,7 +79,7 @@ class WeakOrderedSet(Generic[T]):
 _started: WeakOrderedSet[ForkAware] = WeakOrderedSet()
 #: The locks that no other thread may hold during a fork, and the locks that each forking thread has acquired.
 _guarded: WeakOrderedSet[ForkGuard] = WeakOrderedSet()
-_taken: dict[int, list[Any]] = {}
+_taken: dict[int, list[Mutex]] = {}
 _child_hooks: dict[Callable[[], None], None] = {}
 _hooks_installed = False
 #: The process that registered the objects in `_started`.
@@ -149,6 +152,8 @@ def install_hooks() -> None:
         register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
         )
+        # gevent's `get_ident` is Python code, so a signal that arrived during the fork can abort the first call.
+        register_at_fork(after_in_parent=_after_fork_in_parent)
         if embedder is not None:
             embedder.after_fork(run_missed_hooks)
 
@@ -201,14 +206,22 @@ def _before_fork() -> None:
         return  # the threads that hold the locks do not exist in this process
     taken = _taken[threading.get_ident()] = []
     for guard in sorted(_guarded.all(), key=lambda guard: isinstance(guard, _StepGuard)):
-        lock = guard.lock
-        if lock.acquire(timeout=_LOCK_WAIT_SECONDS):
-            taken.append(lock)
+        acquire_into(taken, guard.lock, _LOCK_WAIT_SECONDS)
 
 
-def _after_fork_in_parent() -> None:
-    for lock in _taken.pop(threading.get_ident(), ()):
-        lock.release()
+def _make_parent_hook() -> Callable[[], object]:
+    """Return the equivalent of `for lock in _taken.pop(threading.get_ident(), ()): lock.release()`, made of built-ins.
+
+    If a signal arrives during the fork, its handler runs at the start of the next Python function, before any `try`.
+    The handler's exception would skip such a hook, and the background threads would stay paused forever.
+    """
+    threads = map(methodcaller("get_ident"), repeat(threading))  # gevent may replace the function later
+    lock_lists = map(_taken.pop, threads, repeat(()))
+    releases = map(partial(map, methodcaller("release")), lock_lists)
+    return partial(next, map(list, releases))
+
+
+_after_fork_in_parent = _make_parent_hook()
 
 
 def _after_fork_in_child() -> None:
@@ -227,7 +240,7 @@ def _after_fork_in_child() -> None:
     for hook in [obj._release_in_child for obj in started] + list(_child_hooks):
         try:
             hook()
-        except Exception as error:
+        except BaseException as error:
             errors.append(error)  # the other objects must still release their locks
     if errors:
         raise errors[0]

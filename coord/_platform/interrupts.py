@@ -5,16 +5,27 @@ TimeoutError looks like a socket's, and Celery's SoftTimeLimitExceeded like the 
 
 If code on the caller's thread catches OSError or Exception without re-raising it, it must call `reraise_interrupt` or
 use `ignoring`. The interrupt then takes the same path as a KeyboardInterrupt.
+
+An interrupt can also arrive between `lock.acquire()` and the following `try`, and leave the lock held forever. Code on
+the caller's thread must therefore use `with lock`, or `call_locked` if it needs a timeout. Python 3.14 has the same gap
+at the start of a `with` block, so only `call_locked` is safe there.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
+from operator import methodcaller
 from traceback import walk_tb
 from types import FrameType
+from typing import Protocol
+
+
+class Mutex(Protocol):
+    def acquire(self, blocking: bool = ..., timeout: float = ...) -> bool: ...
+    def release(self) -> None: ...
 
 
 def interrupt_in(error: BaseException) -> BaseException | None:
@@ -45,6 +56,26 @@ def ignoring(*kinds: type[Exception]) -> Iterator[None]:
         yield
     except kinds as error:
         reraise_interrupt(error)
+
+
+def call_locked(lock: Mutex, function: Callable[[], object], seconds: float) -> bool:
+    """Call `function` while holding `lock`. Return False instead if the lock is still busy after `seconds`."""
+    taken: list[Mutex] = []
+    try:
+        acquire_into(taken, lock, seconds)
+        if taken:
+            function()
+    finally:
+        if taken:  # Python runs no signal handler between here and the release
+            lock.release()
+    return bool(taken)
+
+
+def acquire_into(taken: list[Mutex], lock: Mutex, seconds: float) -> None:
+    """Wait up to `seconds` for `lock`, and append it to `taken` if it was acquired."""
+    acquire = methodcaller("acquire", timeout=seconds) if seconds else methodcaller("acquire", blocking=False)
+    # One call of a built-in does both, so no signal handler can run in between.
+    taken.extend(filter(acquire, [lock]))
 
 
 def _is_from_handler(error: BaseException) -> bool:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from concurrent.futures import Future, as_completed
 from functools import cache
 from typing import Any
 
 from coord._platform.interrupts import ignoring
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, Dispatcher, LoopFuture
 
 _RUNNING = "RUNNING"
@@ -43,7 +43,7 @@ class LazyFuture(LoopFuture):
     whole pipelined write.
     """
 
-    _condition: Any = _OnDemand(threading.Condition)
+    _condition: Any = _OnDemand(InterruptSafeCondition)
     _waiters: Any = _OnDemand(list)
     _done_callbacks: Any = _OnDemand(list)
     _invoke_callbacks: Callable[[], None]

@@ -17,14 +17,13 @@ import time
 import warnings
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache
 from types import TracebackType
 
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
-from coord._platform.interrupts import ignoring, interrupt_in
+from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
 from coord._platform.strings import printable, printable_lines
 from coord._platform.tracebacks import application_traceback
 
@@ -39,7 +38,8 @@ _REMEMBERED_MAX = 1000
 _BLOCKED_SECONDS = 1.0
 _DROPPED = "%d messages were dropped because a log handler was too slow."
 
-_loggers: set[logging.Logger] = set()
+#: By name. Unlike `logging.getLogger`, a lookup here takes no lock.
+_loggers: dict[str, logging.Logger] = {}
 
 
 class Log:
@@ -90,8 +90,12 @@ class Log:
         trace: TracebackType | None = None,
     ) -> None:
         logger = self._logger
-        if not logger.isEnabledFor(level):
-            if logger.disabled and level >= max(logging.WARNING, logger.getEffectiveLevel()):
+        # The logger's own check may wait for the global lock of `logging`. Before Python 3.13, an interrupt during
+        # a fork leaves that lock held forever.
+        if level < logger.getEffectiveLevel() or level <= logger.manager.disable:
+            return
+        if logger.disabled:
+            if level >= logging.WARNING:
                 _report_disabled()
             return
         file, line, function = _call_site()
@@ -125,7 +129,7 @@ def blocking_logger(name: str) -> logging.Logger:
     logger = logging.getLogger(name)
     logger.addFilter(_escape)
     logger.addFilter(_avoid_closed_streams)
-    _loggers.add(logger)
+    _loggers[name] = logger
     return logger
 
 
@@ -139,7 +143,7 @@ def warn_in_test(message: str) -> None:
 
 def enable_all() -> None:
     """Undo `disable_existing_loggers` for coord's loggers."""
-    for logger in list(_loggers):
+    for logger in list(_loggers.values()):
         logger.disabled = False
 
 
@@ -205,19 +209,37 @@ class _Writer:
 
     def _begin(self) -> None:
         """Start the writer thread if needed. A running writer checks the queue again after it releases the lock."""
-        if (self._waiting or self._dropped) and self._writing.acquire(blocking=False):
-            self.busy_since = time.monotonic()
-            with suppress(RuntimeError):
-                if forks.embedder is None or not forks.embedder.forks_without_hooks():
-                    _thread.start_new_thread(self._write, (self._writing,))
+        writing = self._writing
+        while self._waiting or self._dropped:
+            taken: list[Mutex] = []
+            started: list[int] = []
+            try:
+                acquire_into(taken, writing, 0)
+                if not taken:
                     return
-            # Without a thread, risk a slow handler. Otherwise even the reports of the thread limit would be lost.
-            with ignoring(Exception):  # a failing handler must not stop the member
-                self._write(self._writing)
+                self.busy_since = time.monotonic()
+                with ignoring(RuntimeError):
+                    if forks.embedder is None or not forks.embedder.forks_without_hooks():
+                        # As in `acquire_into`, no signal handler can run between the start and its record.
+                        started.extend(map(_thread.start_new_thread, [self._run], [(writing,)]))
+                        return
+                # Without a thread, risk a slow handler. Otherwise even the reports of the thread limit would be lost.
+                with ignoring(Exception):  # a failing handler must not stop the member
+                    self._write()
+            finally:
+                if taken and not started:
+                    writing.release()
 
-    def _write(self, writing: threading.Lock) -> None:
-        self._ident = threading.get_ident()
+    def _run(self, writing: Mutex) -> None:
         try:
+            self._write()
+        finally:
+            writing.release()
+            self._begin()
+
+    def _write(self) -> None:
+        try:
+            self._ident = threading.get_ident()
             while self._waiting or self._dropped:
                 dropped, self._dropped = self._dropped, 0
                 if dropped:
@@ -230,8 +252,6 @@ class _Writer:
                             (Context() if context is None else context).run(logger.handle, record)
         finally:
             self._ident = 0
-            writing.release()
-            self._begin()
 
     def _should_write(self, record: logging.LogRecord) -> bool:
         key = _repeat_key(record)
@@ -268,7 +288,7 @@ def _escape(record: logging.LogRecord) -> bool:
 def _avoid_closed_streams(record: logging.LogRecord) -> bool:
     """Pass a record only to the handlers that can still write. A test runner closes its streams before coord stops."""
     handlers: list[logging.Handler] = []
-    logger: logging.Logger | None = logging.getLogger(record.name)
+    logger: logging.Logger | None = _loggers.get(record.name)
     while logger is not None:
         handlers += logger.handlers
         logger = logger.parent if logger.propagate else None

@@ -20,7 +20,7 @@ from typing import Any, Protocol, TypeVar
 
 from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
-from coord._platform.interrupts import interrupt_in, reraise_interrupt
+from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord.errors import CoordError, ForkedError, Unavailable
 
@@ -355,9 +355,8 @@ class Dispatcher:
         self._name = name
         self.pid = os.getpid()
         self._tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
-        self._thread: threading.Thread | None = None
-        #: Acquired permanently by the call that starts the thread, or by `close` if no thread was started.
-        self._start_lock = threading.Lock()
+        #: The result of `_choose`, once it has been called.
+        self._chosen: dict[str, threading.Thread | None] = {}
         self._closed = False
         #: True once the thread accepts no more tasks, or if the dispatcher was closed without a thread.
         self._over = False
@@ -368,35 +367,38 @@ class Dispatcher:
         self._tasks.put(task)
         if self._over:
             self._run_remaining()
-        elif self._thread is None:
+        elif not self._chosen:
             self.ensure_started()
 
     def ensure_started(self) -> None:
         """Start the thread if tasks are queued. Call this periodically, because an earlier start may have failed."""
-        if self._thread is None and not self._tasks.empty() and not self.start():
+        if not self._chosen and not self._tasks.empty() and not self.start():
             _log.warning("Cannot start the thread %r, so its work is delayed. %s", self._name, THREAD_LIMIT_REMEDY)
 
     def start(self) -> bool:
         """Start the thread unless it has been started. Return False if the process cannot start another thread."""
-        if self._thread is not None or not self._start_lock.acquire(blocking=False):
+        if self._chosen:
             return True
-        thread = self._thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+        thread: threading.Thread = threading.Thread(target=lambda: self._work(thread), name=self._name, daemon=True)
         try:
             thread.start()
-        except BaseException as error:
-            self._thread = None
-            self._start_lock.release()
-            if self._closed:
-                self.close()
-            if not isinstance(error, RuntimeError) or interrupt_in(error):
-                raise
+        except RuntimeError as error:
+            reraise_interrupt(error)
             return False
+        self._choose(thread)
         return True
+
+    def _choose(self, thread: threading.Thread | None) -> bool:
+        """Propose a started thread, or None, to run the tasks. Return whether it is chosen. The first proposal wins.
+
+        An interrupted `Thread.start` may or may not have started its thread, so the choice cannot be made beforehand.
+        """
+        return self._chosen.setdefault("thread", thread) is thread
 
     def close(self) -> None:
         """Let the thread exit after the queued tasks. Does not wait, because the caller may itself be a callback."""
         self._closed = True
-        if self._start_lock.acquire(blocking=False):
+        if self._choose(None):
             self._over = True
             self._run_remaining()
         else:
@@ -405,7 +407,7 @@ class Dispatcher:
     @property
     def thread(self) -> threading.Thread | None:
         """The thread that runs the tasks, or None if it has not been started."""
-        return self._thread
+        return self._chosen.get("thread")
 
     @property
     def closed(self) -> bool:
@@ -413,11 +415,13 @@ class Dispatcher:
 
     def join(self, timeout: float) -> None:
         """Wait for the thread to exit after `close`. Returns immediately if called from that thread."""
-        thread = self._thread
+        thread = self.thread
         if thread is not None and thread is not threading.current_thread() and thread.is_alive():
             join(thread, timeout)
 
-    def _work(self) -> None:
+    def _work(self, thread: threading.Thread) -> None:
+        if not self._choose(thread):
+            return
         while (task := self._tasks.get()) is not None:
             attempt(task)
             del task  # or the last callback and its arguments would stay in memory until the next task

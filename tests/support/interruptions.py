@@ -27,3 +27,38 @@ def at_line(number, act, call, inside):
     finally:
         sys.settrace(before)
     return next(lines) > number
+
+
+class Interrupt(BaseException):
+    """Like KeyboardInterrupt, which would end the test run."""
+
+
+@without_collections()
+def interrupt_at(number, call, modules=("coord.",)):
+    """Run `call`, and raise at the place `number` among those in `modules` where Python runs signal handlers: the start
+    of a function, and the return of a built-in. Return the exception, or None if there are fewer places."""
+    places = itertools.count()
+    error = Interrupt(number)
+
+    def profile(frame, event, argument):
+        is_place = event in ("call", "c_return") and frame.f_globals.get("__name__", "").startswith(modules)
+        if is_place and next(places) == number:
+            raise error  # this also ends the profiling
+
+    sys.setprofile(profile)
+    try:
+        call()
+    except Interrupt:
+        pass
+    finally:
+        sys.setprofile(None)
+    return error if next(places) > number else None
+
+
+def interrupt_everywhere(call, modules=("coord.",)):
+    """Interrupt `call` at each place in turn. Yields the exception, which stays alive as in an error reporter."""
+    for number in itertools.count():
+        if (error := interrupt_at(number, call, modules)) is None:
+            assert number > 0
+            return
+        yield error

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import threading
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
@@ -16,6 +15,7 @@ from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
 from coord._features.recipes.reconciler import Command, Reconciler, deadline_of, seconds_left
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
 from coord.errors import AlreadyHeld, ConfigurationError, Conflict, NotHeld, OutcomeUnknown, Unavailable
 
@@ -146,7 +146,7 @@ class DoubleBarrier(Reconciler):
     def _carry_over(self, forked: bool) -> None:
         # A seat belongs to a session, so this handle becomes a new participant, which is not inside.
         if forked:
-            self._condition = threading.Condition()
+            self._condition = InterruptSafeCondition()
         self._reset()
 
     def enter(self, timeout: float | timedelta | None = None) -> bool:

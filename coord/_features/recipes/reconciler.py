@@ -19,6 +19,7 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config_map import ConfigMap
 from coord._platform.logs import Log
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
 from coord.errors import CoordError, OutcomeUnknown
 
@@ -47,7 +48,7 @@ class Reconciler:
         self._config = ConfigMap(caller)
         self._prefix = prefix
         #: Guards the desired state, `_refusal` and `_ended`.
-        self._condition = threading.Condition()
+        self._condition = InterruptSafeCondition()
         self._reset()
 
     def _reset(self) -> None:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from enum import IntEnum, auto
 from functools import partial
 from typing import Protocol
@@ -17,6 +16,7 @@ from typing import Protocol
 from coord._client.loop import Loop
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.interrupts import call_locked
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, wait_in_slices
 from coord._process import delayed, startups, uwsgi
@@ -180,16 +180,17 @@ class Lifecycle:
             return
         uwsgi.check_threads()
         serving.request()
-        with self._between_runs(timeout) as seconds_left:
-            state = self.state
-            if state in (State.NEW, State.WAITING, State.STOPPED) and not self._is_inside_start:
-                self._begin(state, seconds_left)
+        self._between_runs(timeout, self._begin_unless_running)
         self._caller.running_loop().check()
+
+    def _begin_unless_running(self, timeout: float) -> None:
+        state = self.state
+        if state in (State.NEW, State.WAITING, State.STOPPED) and not self._is_inside_start:
+            self._begin(state, timeout)
 
     def attempt_start(self) -> None:
         """Make one attempt on this thread, for `StartThreads`."""
-        with self._between_runs(self._timeout) as seconds_left:
-            self._begin(State.WAITING, seconds_left)
+        self._between_runs(self._timeout, partial(self._begin, State.WAITING))
 
     def start_on_use(self, seconds: float) -> bool:
         """Start a coordinator that is waiting for its first use. Return False if it is still starting after `seconds`.
@@ -214,25 +215,26 @@ class Lifecycle:
         if not self.is_restartable:
             return
         if self.is_stopped:
-            with self._between_runs(self._timeout + STOP_SECONDS + FINISH_SECONDS):
-                if self.state is State.STOPPED:
-                    self.state = State.NEW
-                    self._reset_run(forked=False)
+            self._between_runs(self._timeout + STOP_SECONDS + FINISH_SECONDS, lambda seconds: self._reset_if_stopped())
         self._move({State.NEW: State.WAITING})
 
-    @contextmanager
-    def _between_runs(self, timeout: float) -> Iterator[float]:
-        """Wait for any start or stop in progress, and exclude other starts. Yields what is left of `timeout`."""
+    def _reset_if_stopped(self) -> None:
+        if self.state is State.STOPPED:
+            self.state = State.NEW
+            self._reset_run(forked=False)
+
+    def _between_runs(self, timeout: float, act: Callable[[float], None]) -> None:
+        """Wait for any start or stop in progress, then call `act` with the rest of `timeout`. Excludes other starts."""
         deadline = clock() + timeout
-        lock = self._locks.setdefault("start", threading.RLock())
-        if not wait_in_slices(partial(lock.acquire, True), max(0.0, timeout)):
-            raise Unavailable(f"Another call is still starting {self.name!r} after {timeout:g} s. Retry later.")
-        try:
+
+        def act_after_stops() -> None:
             if not self._stop_ended.wait_for(lambda: not self._stops or self._is_inside_start, deadline - clock()):
                 raise Unavailable(f"Another call is still stopping {self.name!r} after {timeout:g} s. Retry later.")
-            yield round(max(0.0, deadline - clock()), 2)  # rounded for error messages
-        finally:
-            lock.release()
+            act(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
+
+        lock = self._locks.setdefault("start", threading.RLock())
+        if not wait_in_slices(partial(call_locked, lock, act_after_stops), max(0.0, timeout)):
+            raise Unavailable(f"Another call is still starting {self.name!r} after {timeout:g} s. Retry later.")
 
     def _begin(self, origin: State, timeout: float) -> None:
         """Start a run, unless the coordinator has left the state `origin` meanwhile."""

@@ -18,6 +18,7 @@ from coord._features.jobs.attempts import EARLIER_MAX
 from coord._features.jobs.rules import Period, Trigger
 from coord._member import jobs
 from coord._member.jobs import JobIndex, job_summaries
+from support.interruptions import interrupt_everywhere
 
 
 class Member:
@@ -311,3 +312,12 @@ def test_a_run_does_not_summarize_the_jobs_of_other_blocks_again(member):
     before = job_summaries(member, 0)[0]
     member.run("monday", name="bill")
     assert job_summaries(member, 0)[1] is before
+
+
+def test_an_interrupted_scan_is_repeated():
+    member = Member()
+    member.run("1")
+    modules = (jobs.__name__, "coord._platform.interrupts")
+    for error in interrupt_everywhere(lambda: member.job_index.latest_runs(), modules):
+        assert len(member.job_index.latest_runs()) == 1, error
+        member.job_index = JobIndex(member.store)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from coord._client.lease import JEOPARDY
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING
+from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import next_moment
 from coord._features.election_term import Term
@@ -60,7 +61,7 @@ _REFUSED_SECONDS = 1.0
 _BLOCKING_SECONDS = 5.0
 #: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
 LOG_FLUSH_SECONDS = 1.0
-#: Seconds between checks whether the `leader_only` calls of a transferred term have returned.
+#: Seconds between checks whether the `leader_only` calls of an ended term have returned.
 _CALLS_SECONDS = 0.05
 #: The maximum duration of one wait in seconds, and the value that means no limit.
 _WAIT_SECONDS_MAX, FOREVER = 1e6, float("inf")
@@ -255,6 +256,16 @@ class Candidate:
             loop.post(partial(self._run_locked, self._withdraw, term, reason, successor))
         return loop, term
 
+    def let_calls_end(self) -> None:
+        """Before a stop, give the `leader_only` calls as long to end as work gets in a partition.
+
+        The wait is limited, because such a call may be a loop that never checks `stopping`.
+        """
+        term = self.term
+        if term is None or term.ending or threading.get_ident() in calls_of(term.leadership).copy().values():
+            return
+        term.calls_deadline = self._attached_loop.clock() + request_of(term.leadership).delay / NANOSECONDS / 2
+
     def _wait_for_term_end(self, loop: Loop, term: Term, timeout: float) -> bool:
         """Block until the term has fully ended. Return False on timeout.
 
@@ -279,6 +290,8 @@ class Candidate:
         if self._is_called_by_work(term) or loop.engine.failure is not None:
             # Do not wait if this thread is doing the work, or if the member has stopped and the lock is lost anyway.
             return term.finished
+        if term.calls_deadline is not None:  # a stop that times out would keep the lock
+            term.calls_deadline = min(term.calls_deadline, loop.clock() + timeout / 2)
         if self.wait_for(loop, lambda: term.finished, max(0.0, timeout)):
             return True
         self._log_stuck(term, f"did not stop within {round(waited + timeout, 2):g} s, so the lock is kept", loop.name)
@@ -569,7 +582,7 @@ class Candidate:
 
     def _finish(self, term: Term) -> None:
         """Release the lock after all work has stopped."""
-        if term.is_transferred and calls_of(term.leadership) and self.wanted and not term.expired:
+        if self._awaits_calls(term):
             retire(term.leadership)  # tells the `leader_only` calls to stop, and cancels the async ones
             self._attached_loop.later(_CALLS_SECONDS, partial(self._run_locked, self._finish, term))
             return
@@ -589,6 +602,23 @@ class Candidate:
             requests.release(
                 request_of(leadership), lambda reply: self._run_locked(self._on_released, term), term.successor
             )
+
+    def _awaits_calls(self, term: Term) -> bool:
+        """Return whether the lock must be kept for running `leader_only` calls."""
+        loop = self._attached_loop
+        if not calls_of(term.leadership) or term.expired or term.finished:
+            return False
+        if term.calls_deadline is None:
+            return term.is_transferred and self.wanted
+        if loop.clock() < term.calls_deadline:
+            return True
+        _log.warning(
+            "%s: a leader_only call of election %r is still running at the stop, and may overlap the next leader. "
+            "Give the function a `leadership` parameter, and return when `leadership.stopping` is set.",
+            loop.name,
+            self.name,
+        )
+        return False
 
     def _on_released(self, term: Term) -> None:
         """Clean up after the lock was released or lost, and campaign again if `wanted` is set."""

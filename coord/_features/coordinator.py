@@ -695,7 +695,8 @@ class Coordinator:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
-        `leadership` receives the `Leadership`.
+        `leadership` receives the `Leadership`. A transfer waits for running calls, and a stop waits for up to half of
+        the lock-delay. `resign` does not wait for them.
 
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
         to be elected. For a job that must run once per period, use `once` instead.

@@ -7,6 +7,7 @@ An election is an exclusive lock. This code runs on callers' threads, which reco
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -445,6 +446,7 @@ class Election:
 
     def _begin_close(self) -> tuple[Candidate, Term | None]:
         self._closed_by_stop = True
+        self._candidate.let_calls_end()
         return self._candidate, self._candidate.begin_resignation(CLOSED, "")[1]
 
 
@@ -520,12 +522,12 @@ def leader_only(
             if leadership is not None:
                 this_call = object()
                 try:
-                    calls_of(leadership).add(this_call)
+                    calls_of(leadership)[this_call] = threading.get_ident()
                     if not leadership.stopping.is_set():
                         with working_under(leadership):
                             return decorated.call(arguments, keywords, leadership=leadership)
                 finally:
-                    calls_of(leadership).discard(this_call)
+                    calls_of(leadership).pop(this_call, None)
             if caller.loop is not None:
                 caller.running_loop().check()
             if otherwise == "raise":

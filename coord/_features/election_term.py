@@ -45,3 +45,5 @@ class Term:
         self.finished = False
         #: This is a forked child, and the term is the parent's.
         self.inherited = False
+        #: Until when a stop waits for the `leader_only` calls, or None.
+        self.calls_deadline: float | None = None

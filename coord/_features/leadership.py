@@ -92,7 +92,7 @@ class Leadership(Hold):
         self._election_name = election
         self._on_end = ended
         self._on_release = give_up
-        self._calls: set[object] = set()
+        self._calls: dict[object, int] = {}
         self._request.on_overdue = None  # a term ends earlier, as soon as its lease runs out
 
     @property
@@ -158,8 +158,8 @@ def may_work(leadership: Leadership) -> bool:
     return not leadership.stopping.is_set() and leadership.held()
 
 
-def calls_of(leadership: Leadership) -> set[object]:
-    """Return a set with an item per running `leader_only` call. A call adds itself before it checks `stopping`."""
+def calls_of(leadership: Leadership) -> dict[object, int]:
+    """Return the thread id of each running `leader_only` call. A call adds itself before it checks `stopping`."""
     return leadership._calls
 
 

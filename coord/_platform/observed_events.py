@@ -37,33 +37,31 @@ class ObservedReentrantEvent(ObservedEvent, ReentrantEvent):
 class Flag:
     """A flag that is set once. Most holds never need an event for theirs, and events are expensive to create."""
 
-    __slots__ = ("_box", "is_set")
-
-    def __init__(self) -> None:
-        self.is_set = False
-        #: The first `setdefault` wins, without a mutex that a signal handler could interrupt.
-        self._box: dict[str, threading.Event] = {}
+    is_set = False
+    _event: threading.Event | None = None
 
     @property
     def has_event(self) -> bool:
-        return bool(self._box)
+        return self._event is not None
 
     def set(self) -> None:
         self.is_set = True
-        if self._box:
-            self._box["event"].set()
+        if self._event is not None:
+            self._event.set()
 
     def event(self, new_event: Callable[[], ObservedEvent], on_seen: Callable[[], None]) -> threading.Event:
         """Return the event that follows this flag. Only the first call uses the arguments."""
-        if not self._box:
-            new = new_event()
-            new.on_seen = on_seen
-            if self.is_set:  # before another thread can see the event
-                new.set()
-            self._box.setdefault("event", new)
-            if self.is_set:  # `set` may have found no event meanwhile
-                self.set()
-        return self._box["event"]
+        if self._event is not None:
+            return self._event
+        new = new_event()
+        new.on_seen = on_seen
+        if self.is_set:  # before another thread can see the event
+            new.set()
+        # The first thread wins, without a mutex that a signal handler could interrupt.
+        event: threading.Event = vars(self).setdefault("_event", new)
+        if self.is_set:  # `set` may have found no event meanwhile
+            event.set()
+        return event
 
     def replace_event(self, event: threading.Event) -> None:
-        self._box["event"] = event
+        self._event = event

@@ -22,6 +22,7 @@ from coord._platform.clock import clock
 from coord._platform.gil import lower_switch_interval, restore_switch_interval
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
+from coord._platform.statements import InterruptSafeCondition
 from coord.errors import CoordError, ForkedError, Unavailable
 
 _log = Log("coord.host")
@@ -296,7 +297,7 @@ class ReentrantEvent(threading.Event):
     def __init__(self) -> None:
         super().__init__()
         # Event has no public way to choose its lock, so every method is overridden.
-        self._reentrant = threading.Condition(threading.RLock())
+        self._reentrant = InterruptSafeCondition()
         self._is_set = False
         #: The base class is gevent's Event, which takes no lock, and whose own state `gevent.wait` reads.
         self._is_green = hasattr(self, "rawlink")

@@ -30,7 +30,7 @@ from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, ru
 from coord._platform.logs import Log
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
-from coord._platform.threads import Cancellation, waiting_for_task
+from coord._platform.threads import Cancellation, ReentrantEvent, waiting_for_task
 from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withdrawal
 from coord.aio.callbacks import block_on
 from coord.aio.subscription import AsyncFeed, Subscription
@@ -217,7 +217,7 @@ class Lead:
     async def __aenter__(self) -> Leadership:
         self._bridge.callbacks.bind()
         elected, campaign = TaskWaiter(), Cancellation()
-        self._left, self._was_elected = threading.Event(), False
+        self._left, self._was_elected = ReentrantEvent(), False
         attach(self, calling_frame(), SimpleNamespace(abandon=partial(self._abandon, campaign)))
         self._served = spawn(partial(self._serve, campaign, elected, self._left, asyncio.get_running_loop()))
         try:
@@ -324,11 +324,11 @@ def leader_only(
             if leadership is not None:
                 this_call = object()
                 try:
-                    calls_of(leadership).add(this_call)
+                    calls_of(leadership)[this_call] = threading.get_ident()
                     if may_work(leadership):  # the event loop may have been blocked since `find`
                         return await call_as(leadership, arguments, keywords)
                 finally:
-                    calls_of(leadership).discard(this_call)
+                    calls_of(leadership).pop(this_call, None)
             if otherwise == "raise":
                 raise NotHeld(
                     f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."

@@ -1,8 +1,10 @@
 """Decides whether a job's function may have returned early because of a loss.
 
-The rule: a run whose lease was ever invalid does not count if coord showed it a loss. Each part of the API that shows a
-loss calls `report_loss`, which reaches the innermost run of the caller's context. A run's own hold also reports from
-other threads. coord's own checks use functions that report nothing, such as `coord._features.hold.is_held`.
+The rule: a run whose lease was ever invalid does not count if coord showed it a loss. Neither does a run that is shown
+a loss during a shutdown, which ends leaderships and shards before it waits for runs.
+
+Each part of the API that shows a loss calls `report_loss`, which reaches the innermost run of the caller's context. A
+run's own hold also reports from other threads. coord's own checks use functions that report nothing, such as `is_held`.
 """
 
 from __future__ import annotations
@@ -28,13 +30,15 @@ next_moment: Callable[[], int] = partial(next, itertools.count())
 class RunLosses:
     """The losses that one run was shown. It does not refer to the coordinator, as a context may outlive the run."""
 
-    def __init__(self, loop: Loop, lease: Lease, *, takes_hold: bool) -> None:
+    def __init__(self, loop: Loop, lease: Lease, is_stopping: Callable[[], bool], *, takes_hold: bool) -> None:
+        self._is_stopping = is_stopping
         self._lease = lease
         self._instance = loop.engine.own.instance
         self._started_at = loop.clock()
         self._moment = next_moment()
         self._has_returned = False
         self._is_shown = False
+        self._is_shown_at_stop = False
         #: The function may learn that its session has ended in a way that coord cannot see, such as a rejected token.
         self._is_watching = takes_hold
 
@@ -42,6 +46,7 @@ class RunLosses:
         """Record that the function was shown a loss."""
         if not self._has_returned:
             self._is_shown = True
+            self._is_shown_at_stop |= self._is_stopping()
 
     def close(self) -> None:
         """Ignore further reports, because the function has ended."""
@@ -54,7 +59,8 @@ class RunLosses:
 
     def may_be_unfinished(self, now: float) -> bool:
         """Apply the rule."""
-        return self._is_shown and (not self._lease.is_valid(now) or self._lease.invalid_at >= self._started_at)
+        was_invalid = not self._lease.is_valid(now) or self._lease.invalid_at >= self._started_at
+        return (self._is_shown and was_invalid) or self._is_shown_at_stop
 
     def await_verdict(self, loop: Loop) -> None:
         """If the function was shown a loss, block until the lease has been renewed or has run out.

@@ -78,7 +78,10 @@ class RunHolds:
         self.is_recorded = False
         self._has_ended = False
         self._forfeited = _FORFEITED.get(caller)
-        self.losses = RunLosses(store.loop, lease_of(self.first), takes_hold=not period.is_resumable)
+        jobs = caller.jobs
+        self.losses = RunLosses(
+            store.loop, lease_of(self.first), lambda: jobs.stopping, takes_hold=not period.is_resumable
+        )
         self._is_cancellable = False
         self._record: dict[str, Any] = {}
         self._on_revoked: Callable[[], None] = lambda: None
@@ -143,9 +146,9 @@ class RunHolds:
             self.first.check()  # its error has the reason
         lose_stopped(self.first)
         raise LockLost(
-            f"The run of job {self._period.name!r} for period {self._period.key!r} does not count. Its lease ran out, "
-            "and its function saw a lost lock, leadership or session, so it may have returned early. The period can "
-            "run again if it has attempts left."
+            f"The run of job {self._period.name!r} for period {self._period.key!r} does not count. Its function saw a "
+            "lost lock, leadership or session during an outage, a pause or a shutdown, so it may have returned early. "
+            "The period can run again if it has attempts left."
         )
 
     def pause(self) -> None:

@@ -1,7 +1,9 @@
-"""Tasks whose lease runs out, although their session survives. `simulated/api/test_stopping.py` has the timing."""
+"""Stop signals for real tasks and threads. `simulated/api/test_stopping.py` has the timing."""
 
 import asyncio
 import math
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -45,21 +47,23 @@ def recover(here):
 
 @pytest.mark.parametrize("ending", ["raises", "returns", "releases"])
 def test_a_cancelled_block_keeps_the_lock_during_its_cleanup_and_raises(run, ending):
-    async def test(here):
+    async def block(here):
         lock = here.lock("lock", lock_delay=0.2)
+        async with lock:
+            suspend(here)
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                recover(here)
+                assert await here.lock("lock").acquire(blocking=False) is None
+                if ending == "releases":
+                    await lock.release()
+                if ending != "returns":
+                    raise
+
+    async def test(here):
         with pytest.raises(coord.LockLost):
-            async with lock as hold:
-                suspend(here)
-                try:
-                    await asyncio.Event().wait()
-                except asyncio.CancelledError:
-                    recover(here)
-                    assert await here.lock("lock").acquire(blocking=False) is None
-                    if ending == "releases":
-                        await lock.release()
-                    if ending != "returns":
-                        raise
-        assert hold.stopping.is_set()
+            await block(here)
         assert await here.lock("lock").acquire()
 
     run(test)
@@ -92,6 +96,31 @@ def test_a_cancelled_job_is_repeated_although_its_lease_recovers(run, kind, swal
 
     run(test)
     assert len(runs) == 2
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_stop_waits_for_a_leader_only_call_for_a_limited_time(tmp_path, caplog, returns):
+    settings = {"data_dir": tmp_path, "registry": None, "options": STEADY, "mode": "thread"}
+    started = threading.Event()
+    may_end = threading.Event()
+    with coord.open(**settings) as other, coord.open(**settings) as here, ThreadPoolExecutor() as pool:
+
+        @here.leader_only("leader", lock_delay=60 if returns else 0.2)
+        def work(leadership):
+            started.set()
+            leadership.stopping.wait(MAX_WAIT)
+            may_end.wait(0.5 if returns else MAX_WAIT)
+            return "overlapped" if successor.is_leader else "alone"
+
+        successor = other.election("leader")
+        call = pool.submit(until, work)
+        assert started.wait(MAX_WAIT)
+        successor.volunteer()
+        here.stop(MAX_WAIT)
+        until(lambda: successor.is_leader)
+        may_end.set()
+        assert call.result() == ("alone" if returns else "overlapped")
+        until(lambda: ("still running at the stop" in caplog.text) is not returns)
 
 
 def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):

@@ -16,7 +16,7 @@ from coord._backends import extras
 from coord._features.calls.caller import caller_of
 from coord._platform import forks, logs
 from coord._platform.lazy_future import LazyFuture
-from coord._platform.threads import Dispatcher
+from coord._platform.threads import Dispatcher, ReentrantEvent
 from coord.metrics import collector, local
 from coord.metrics.periodic_writer import PeriodicWriter
 from frameworks.server import run
@@ -203,6 +203,14 @@ def test_import_of_a_backend(monkeypatch):
 
     for error in interrupt_everywhere(load, WITH_STDLIB):
         assert is_free(extras._importing.lock), error
+
+
+@needs_atomic_with
+def test_an_event_that_the_loop_sets():
+    event = ReentrantEvent()
+    event.set()
+    for error in interrupt_everywhere(lambda: event.wait(0), WITH_STDLIB):
+        assert is_free(event._reentrant), error
 
 
 @needs_atomic_with

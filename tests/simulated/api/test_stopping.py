@@ -73,12 +73,17 @@ def test_a_block_that_ignores_the_event_keeps_its_lock(group):
 
 def test_a_block_that_was_told_keeps_its_lock_until_it_ends_and_then_raises(group):
     reasons = []
-    with pytest.raises(coord.LockLost, match="half of the lock-delay"), group["a"].lock("lock") as hold:
+
+    @group["a"].locked("lock")
+    def work(hold):
         hold.on_lost(reasons.append)
         outage(group, 30)
         assert hold.stopping.is_set()
         assert group["b"].lock("lock").acquire(timeout=60) is None
         assert not reasons
+
+    with pytest.raises(coord.LockLost, match="half of the lock-delay"):
+        work()
     take(group["b"], timeout=1)
     assert reasons == ["lapsed"]
 

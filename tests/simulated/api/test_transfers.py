@@ -43,7 +43,7 @@ class Race:
             self.overlaps += self.working.values()
             self.working[leadership] = name
             self.terms.append(name)
-            calls_of(leadership).add("work")
+            calls_of(leadership)["work"] = 0
 
         @election.on_revoked
         def stop(leadership, reason):

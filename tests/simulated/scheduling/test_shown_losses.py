@@ -227,6 +227,15 @@ def test_a_loss_does_not_matter_if_the_lease_stays_valid_during_the_run(worker):
     assert worker.call(lambda: worker.term.held()) == ["ran"]
 
 
+def test_a_run_that_returns_because_a_shutdown_ends_the_leadership_does_not_count(worker):
+    careful = worker.call(lambda: worker.stopping.wait())
+    plain = worker.call(lambda: worker.sleep(5), "plain")
+    worker.site.spawn("b", worker.here.stop)
+    worker.sleep(10)
+    assert (plain, careful) == (["ran"], [coord.LockLost])
+    assert worker.site["a"].once("job", key="today")(lambda: None).run().outcome == "ran"
+
+
 def test_checks_by_the_test_kit_on_the_thread_of_a_job_do_not_count():
     with Group(virtual=True, seed=1) as group:
         here = group.leader()

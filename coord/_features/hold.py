@@ -24,7 +24,7 @@ from coord._durations import in_seconds
 from coord._features import blocks
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_release
-from coord._features.calls.losses import CURRENT_RUN, RunLosses, report_loss, report_watching
+from coord._features.calls.losses import CURRENT_RUN, RunLosses, next_moment, report_loss, report_watching
 from coord._features.calls.steps import ResponseWaiter, Steps, WaitStep, run
 from coord._features.checks import FOREVER, check_ttl
 from coord._platform.callbacks import check_ignored, check_sync
@@ -103,6 +103,8 @@ class Hold:
         self._end: dict[str, list[str]] = {}
         self._reason = ""
         self._loss_message = ""
+        #: The `next_moment` of the loss.
+        self._lost_at = -FOREVER
         self._callbacks: deque[Callable[[str], object]] = deque()
         self._lost = Flag()
         self._stopping = Flag()
@@ -126,7 +128,11 @@ class Hold:
 
     @stopping.setter
     def stopping(self, event: threading.Event) -> None:
-        self._stopping.replace_event(event)
+        self._stopping.replacement = event
+
+    @stopping.deleter
+    def stopping(self) -> None:
+        self._stopping.replacement = None  # as at the end of `mock.patch.object`
 
     @property
     def lost(self) -> threading.Event:
@@ -139,7 +145,7 @@ class Hold:
 
     @lost.setter
     def lost(self, event: threading.Event) -> None:
-        self._lost.replace_event(event)
+        self._lost.replacement = event
 
     @property
     def name(self) -> str:
@@ -389,8 +395,8 @@ class Hold:
             return
         if self._stopping.has_event:
             _log.warning(
-                "%s: the work under lock %r must stop, because its lease has been invalid for half of the lock-delay. "
-                "Another process may soon have the lock. To tolerate longer outages, raise lock_delay or session_ttl.",
+                "%s: the work under lock %r must stop, because its lease has run out and another process may soon "
+                "have the lock. To tolerate longer outages, raise lock_delay or session_ttl.",
                 self._loop.name,
                 self.name,
                 lock=self.name,
@@ -410,6 +416,7 @@ class Hold:
         if self._ended:
             return
         self._reason = reason
+        self._lost_at = next_moment()
         self._loss_message = message or _LOSS_MESSAGES.get(reason, reason)
         if not self._mark_ended(LOST):
             return
@@ -483,6 +490,11 @@ def is_held(hold: Hold) -> bool:
 def is_lost(hold: Hold) -> bool:
     """Return whether coord has set `hold.lost`, without reporting a loss."""
     return hold._lost.is_set
+
+
+def report_if_lost(hold: Hold) -> None:
+    """Report a loss if `hold` was lost during the caller's run."""
+    report_loss(hold._lost_at)
 
 
 def must_stop(hold: Hold) -> bool:

@@ -33,11 +33,25 @@ class ObservedEvent(_Base):
 class ObservedReentrantEvent(ObservedEvent, ReentrantEvent):
     """The observed event of a loop that runs in real time."""
 
+    if hasattr(ReentrantEvent, "rawlink"):  # gevent's events can be checked in further ways
+
+        def ready(self) -> bool:
+            return self.is_set()
+
+        isSet = ready
+
+        def unlink(self, callback: object) -> None:
+            """Remove a callback, as `gevent.wait` does before it returns."""
+            super().unlink(callback)  # type: ignore[misc]
+            self.is_set()
+
 
 class Flag:
     """A flag that is set once. Most holds never need an event for theirs, and events are expensive to create."""
 
     is_set = False
+    #: An event that the application has assigned in place of the own one.
+    replacement: threading.Event | None = None
     _event: threading.Event | None = None
 
     @property
@@ -46,13 +60,14 @@ class Flag:
 
     def set(self) -> None:
         self.is_set = True
-        if self._event is not None:
-            self._event.set()
+        for event in self._event, self.replacement:
+            if event is not None:
+                event.set()
 
     def event(self, new_event: Callable[[], ObservedEvent], on_seen: Callable[[], None]) -> threading.Event:
         """Return the event that follows this flag. Only the first call uses the arguments."""
-        if self._event is not None:
-            return self._event
+        if (known := self.replacement or self._event) is not None:
+            return known
         new = new_event()
         new.on_seen = on_seen
         if self.is_set:  # before another thread can see the event
@@ -62,6 +77,3 @@ class Flag:
         if self.is_set:  # `set` may have found no event meanwhile
             event.set()
         return event
-
-    def replace_event(self, event: threading.Event) -> None:
-        self._event = event

@@ -19,7 +19,7 @@ from inspect import isawaitable
 from typing import Any
 
 from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
-from coord._platform.event_loops import running_event_loop, schedule_on_loop, this_task, when_set
+from coord._platform.event_loops import cancel_task, running_event_loop, schedule_on_loop, this_task, when_set
 from coord._platform.logs import Log
 from coord._platform.threads import waiting_for_task
 from coord.errors import ClosedError
@@ -183,7 +183,7 @@ def block_on(
         task = loop.create_task(run(), name=f"coord {what}")
         if cancel is not None:
             # The event may be set repeatedly. A second cancellation would interrupt the task's cleanup.
-            once = [task.cancel]
+            once = [partial(cancel_task, task)]
             unsubscribe = when_set(cancel, partial(schedule_on_loop, loop, lambda: once and once.pop()()))
             task.add_done_callback(lambda task: unsubscribe())
         task.add_done_callback(inbox.put)

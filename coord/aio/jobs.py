@@ -13,7 +13,8 @@ import asyncio
 import contextvars
 import threading
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from functools import partial
 from inspect import isawaitable
@@ -29,7 +30,7 @@ from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import JobRun
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
-from coord._platform.event_loops import Interruption, outcome_of, this_task
+from coord._platform.event_loops import Interruption, cancellations_of, outcome_of, this_task
 from coord._platform.logs import Log
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
@@ -298,7 +299,7 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
         run.holds.check()  # a cancellation would take effect only at the function's first `await`
         work = call(hold=hold)
         run.coroutine = weakref.ref(work)
-        with run.holds.cancellable(), working_under(hold, job=run.holds):
+        with run.holds.cancellable(), working_under(hold, job=run.holds), reporting_cancellation(run):
             result = await work
     except BaseException as error:
         if interruption.end(error):
@@ -308,6 +309,18 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
         del _executing[run]
     interruption.end(None)
     return result
+
+
+@contextmanager
+def reporting_cancellation(run: JobInvocation) -> Iterator[None]:
+    """Treat a cancellation of the current task as a loss. It may also come from an enclosing lock or leadership."""
+    task = weakref.ref(this_task())
+    before = cancellations_of(this_task())
+    try:
+        yield
+    finally:
+        if (current := task()) is not None and cancellations_of(current) > before:
+            run.holds.losses.report()
 
 
 async def _finish(run: JobInvocation, error: BaseException | None) -> None:

@@ -26,7 +26,7 @@ from coord._platform.event_loops import schedule_on_loop
 from coord._platform.interrupts import interrupt_in
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
-from coord.aio.jobs import AsyncJobDecorator, async_methods, execute
+from coord.aio.jobs import AsyncJobDecorator, async_methods, execute, reporting_cancellation
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -84,7 +84,7 @@ class AsyncSchedule(Schedule):
     def call(self, due: float, hold: Hold, run: JobInvocation, work: WorkCall) -> None:
         def wait(awaitable: Awaitable[object]) -> None:
             exits: list[SystemExit] = []
-            run.coroutine = weakref.ref(coroutine := _catch_exit(awaitable, exits))
+            run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits))
             try:
                 with run.holds.cancellable():
                     block_on(coroutine, self._callbacks.event_loop, "schedule", hold.stopping)
@@ -97,13 +97,14 @@ class AsyncSchedule(Schedule):
         work.run(self._bind(due, hold), partial(check_result, what="schedule"), wait, self.function.is_async)
 
 
-async def _catch_exit(work: Awaitable[T], exits: list[SystemExit]) -> T | None:
+async def _catch_exit(run: JobInvocation, work: Awaitable[T], exits: list[SystemExit]) -> T | None:
     """Await `work`, and append any SystemExit to `exits` instead of letting it stop the event loop.
 
     A SystemExit from a signal handler that interrupted the job is re-raised, because it is meant to end the process.
     """
     try:
-        return await work
+        with reporting_cancellation(run):
+            return await work
     except SystemExit as error:
         handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
         # `interrupt_in` misses a handler that deletes its arguments, and `handlers` misses a wrapped handler.

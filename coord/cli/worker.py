@@ -42,6 +42,8 @@ _RETRY_SECONDS = 1.0
 _EXIT_SECONDS = 3.0
 #: Seconds after which a warning names the threads that delay the exit.
 _THREAD_WARNING_SECONDS = 3.0
+#: Seconds that leftover threads get even if the work has used up the grace period.
+_THREAD_SECONDS_MIN = 1.0
 _HANGUP = available("SIGHUP")
 
 
@@ -91,7 +93,7 @@ class _Worker:
         self._name = name
         self._grace = grace
         #: The end of the grace period. An application that fails to load has run no work, and gets no grace period.
-        self._deadline = clock()
+        self._deadline: float | None = None
         self._is_loading = True
         self._has_signal = False
         self._is_exit_blocked = False
@@ -158,17 +160,21 @@ class _Worker:
         """Interrupt Python's wait for leftover threads after the grace period. The exit handlers still run."""
         self._is_loading = False
         threading.main_thread().join()
-        threads = application_threads()
-        time.sleep(_THREAD_WARNING_SECONDS)
-        if names := ", ".join(thread.name for thread in threads if thread.is_alive()):
+        if not application_threads():
+            return
+        left = _THREAD_WARNING_SECONDS if self._deadline is None else max(_THREAD_SECONDS_MIN, self._deadline - clock())
+        deadline = clock() + left
+        time.sleep(min(left, _THREAD_WARNING_SECONDS))
+        # The threads are listed again each time, because a timer may start its successor.
+        if names := ", ".join(thread.name for thread in application_threads()):
             _log.warning(
                 "These threads delay the exit: %s. They have %.0f s left. Stop them in the factory's teardown.",
                 names,
-                max(0.0, self._deadline - clock()),
+                max(0.0, deadline - clock()),
             )
             logs.flush(_EXIT_SECONDS)
-        time.sleep(max(0.0, self._deadline - clock()))
-        if any(thread.is_alive() for thread in threads):
+        time.sleep(max(0.0, deadline - clock()))
+        if application_threads():
             sys.unraisablehook = lambda interruption: None
             self._is_exit_blocked = bool(_HANGUP)  # on Windows, `kill` runs no handler
             while self._is_exit_blocked:  # the signal may reach another thread, which does not wake the main thread
@@ -182,9 +188,9 @@ class _Worker:
             time.sleep(_POLL_SECONDS)
         failure = None if self._has_signal else serving.exception()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
-        self._deadline = clock() + self._grace
+        self._deadline = deadline = clock() + self._grace
         here.stop(self._grace)
-        spawn(lambda: _exit_after_grace(self._deadline, OK if failure is None else FAILED))
+        spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
         if failure is not None:
             raise failure
 

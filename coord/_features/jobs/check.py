@@ -253,7 +253,7 @@ class ScheduleCheck:
             schedule.call(
                 due, hold, run, WorkCall(schedule.caller, Work("schedule", set_of(schedule.name)), hold.check, report)
             )
-            ending = "returned, but could not be recorded"
+            ending = "returned, but does not count"
 
         def is_pending() -> bool:
             return not self._ended.locked() and due == self.plan.pending()

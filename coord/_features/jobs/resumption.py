@@ -22,6 +22,7 @@ from coord._features.hold import (
     Hold,
     end_of,
     give_up,
+    is_lost,
     lapse,
     lease_of,
     lose_stopped,
@@ -119,8 +120,9 @@ class RunHolds:
             yield
         finally:
             self._is_cancellable = False
-            if must_stop(self.first):
+            if is_lost(self.first):
                 self.losses.report()
+            if must_stop(self.first) and self.losses.may_be_unfinished(self._store.clock()):
                 self._forfeit()
                 lose_stopped(self.first)
 

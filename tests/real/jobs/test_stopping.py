@@ -11,6 +11,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
+from frameworks import server
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
@@ -96,6 +97,50 @@ def test_a_cancelled_job_is_repeated_although_its_lease_recovers(run, kind, swal
 
     run(test)
     assert len(runs) == 2
+
+
+def test_a_job_that_suppresses_the_cancellation_of_an_enclosing_block_does_not_count(run):
+    async def test(here):
+        @here.locked("outer", fenced=True)
+        @here.once("job", key="1", lock_delay=60)
+        async def job():
+            suspend(here)
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            recover(here)
+
+        with pytest.raises(coord.LockLost, match="does not count"):
+            await job()
+
+    run(test)
+
+
+def test_a_job_that_ends_before_its_cancellation_arrives_counts(run, caplog):
+    async def test(here):
+        @here.once("blocking", key="1", fenced=True)
+        async def job():
+            suspend(here)
+            until(lambda: "must stop" in caplog.text)
+            recover(here)
+
+        assert (await job.run()).outcome == "ran"
+
+    run(test)
+
+
+def test_the_further_ways_to_check_an_event_of_gevent_are_observed():
+    pytest.importorskip("gevent")
+    source = """
+import gevent.monkey; gevent.monkey.patch_all()
+from coord._platform.observed_events import ObservedReentrantEvent
+for check in lambda: gevent.wait([event]), lambda: event.ready(), lambda: event.isSet():
+    seen = []
+    event = ObservedReentrantEvent()
+    event.on_seen = lambda: seen.append(gevent.getcurrent())
+    gevent.spawn(event.set).join()
+    print(bool(check()), gevent.getcurrent() in seen)
+"""
+    assert server.run("-c", source) == "True True\n" * 3
 
 
 @pytest.mark.parametrize("returns", [True, False])

@@ -171,7 +171,7 @@ asyncio.run(serve())
 """
 
 
-#: Resigns during a blocking step, while another candidate waits.
+#: Resigns during a blocking step, while another candidate waits, and then cancels the hook a second time.
 HAND_OVER = """
 import asyncio, threading
 import coord.aio
@@ -186,7 +186,9 @@ def fetch_mail():
 async def main():
     async with here:
         await asyncio.to_thread(started.wait)
+        (hook,) = (task for task in asyncio.all_tasks() if task.get_name() == "coord on_elected")
         transfer = asyncio.create_task(election.resign())
+        asyncio.get_running_loop().call_later(0.5, hook.cancel)
         asyncio.get_running_loop().call_later(1, may_end.set)
         async with here.election("leader").lead():
             print("succeeded")

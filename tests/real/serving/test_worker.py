@@ -98,6 +98,26 @@ atexit.register(say, "flushed")
         assert "<flushed>" in server.log()
 
 
+def test_a_chain_of_timers_is_named_and_ended_with_the_grace_period(directory):
+    source = """
+import atexit
+coord.cli.worker._THREAD_WARNING_SECONDS = coord.cli.worker._EXIT_SECONDS = 3600
+atexit.register(say, "flushed")
+
+def tick():
+    try:
+        threading.Timer(0.3, tick).start()
+    except RuntimeError:  # some versions of Python start no thread during the exit
+        threading.Event().wait()
+
+tick()
+here.on_leader(lambda leadership: os.kill(os.getpid(), signal.SIGTERM))
+"""
+    with worker(directory, source, "shop:here", "--grace", "1") as server:
+        assert server.process.wait(MAX_WAIT) == 0
+        assert "These threads delay the exit" in server.log() and "<flushed>" in server.log()
+
+
 def test_a_leftover_thread_is_named_and_has_the_grace_period(directory):
     source = """
 coord.cli.worker._THREAD_WARNING_SECONDS = 0

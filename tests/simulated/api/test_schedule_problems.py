@@ -87,7 +87,7 @@ def test_a_success_that_cannot_be_recorded_is_not_logged_as_a_failure(caplog):
         node = group.leader()
         declare(group, node, lambda: group.lose_lock_now(node), attempts=1)
         group.run(30)
-        assert messages(caplog, "returned, but could not be recorded")
+        assert messages(caplog, "returned, but does not count")
         assert not messages(caplog, "failed.")
 
 

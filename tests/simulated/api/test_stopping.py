@@ -1,6 +1,7 @@
 """When `hold.stopping` is set, and what follows from it."""
 
 import threading
+from unittest import mock
 
 import pytest
 
@@ -147,6 +148,10 @@ def test_repeated_pauses_do_not_postpone_the_signal_again(group):
 
 def test_an_application_can_replace_the_events(group):
     hold = take(group["a"])
+    own = hold.stopping
+    with mock.patch.object(hold, "stopping"):
+        assert hold.stopping is not own
+    assert hold.stopping is own
     hold.stopping = stopping = threading.Event()
     hold.lost = lost = threading.Event()
     group.lose_lock_now("a")

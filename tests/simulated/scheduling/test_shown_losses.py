@@ -140,6 +140,7 @@ AFTERWARDS = {
     "session.id": lambda w: w.here.session.id != w.session,
     "leader": lambda w: w.here.election("leader").leader().token != w.token,
     "observe": lambda w: next(w.observation).token != w.token,
+    "owners": lambda w: 0 in w.here.shards("shards", count=1).owners(),
     "check_sequencer": lambda w: not w.here.check_sequencer(w.sequencer),
     "locked": lambda w: not w.lock.locked(),
     "release": lambda w: raises(w.lock.release),
@@ -218,6 +219,15 @@ def test_a_function_that_only_finds_its_hold_valid_counts(worker):
 def test_a_term_that_ended_before_the_run_is_not_its_loss(worker):
     worker.election.resign()
     results = worker.call(lambda: worker.sleep(15) or worker.election.is_leader)
+    worker.outage(RECOVERED)
+    assert results == ["ran"]
+
+
+def test_a_hold_that_was_lost_before_the_run_is_not_its_loss(worker):
+    lock = worker.here.lock("short", ttl=1)
+    lock.acquire()
+    worker.sleep(2)
+    results = worker.call(lambda: lock.locked() or worker.sleep(15))
     worker.outage(RECOVERED)
     assert results == ["ran"]
 

@@ -13,6 +13,7 @@ from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.owner_names import shown
 from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
+from coord._features.calls.losses import report_loss
 from coord._features.checks import check_name, check_number
 from coord._features.election import check_stopping, warn_if_abort_is_late
 from coord._features.lock import check_delay
@@ -109,6 +110,8 @@ class Shards:
             locks = {keys.lock_name(self.name, item): item for item in items if item in stored.assigned}
             for lock, facts in caller.view.locks(list(locks), left()):
                 owners[locks[lock]] = shown(facts.holders[0].owner) if facts.holders else None
+        if (worker := _HANDLES.get(caller).get(self.name, self)._worker) is not None:
+            report_loss(worker.term_ended_at)
         return owners
 
     def close(self) -> bool:

@@ -11,7 +11,7 @@ from coord._consensus.machine import commands
 from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.shard_layout import Item, StoredPlan
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.candidate import CLOSED
+from coord._features.candidate import CLOSED, FOREVER
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner
@@ -56,6 +56,8 @@ class Worker(Reconciler):
         #: The keys have been read, and list no other worker.
         self._is_unserved = False
         self._closed = self._batch_pending = False
+        #: The latest `Candidate.term_ended_at` of the discarded candidates.
+        self._term_ended_at = -FOREVER
         self._workers = WORKERS.get(caller)
         self._workers.append(self)
         loop.post(partial(caller.serving.add, self, loop))
@@ -78,8 +80,14 @@ class Worker(Reconciler):
     def discard(self, item: Item, candidate: ItemCandidate) -> None:
         """Remove a candidate that neither holds nor wants its lock. Runs on the loop's thread."""
         if self._candidates.get(item) is candidate:
+            self._term_ended_at = max(self._term_ended_at, candidate.term_ended_at)
             del self._candidates[item]
             self._finish_if_done()
+
+    @property
+    def term_ended_at(self) -> float:
+        """The `next_moment` at which this worker last stopped owning an item."""
+        return max([*(one.term_ended_at for one in self._candidates.copy().values()), self._term_ended_at])
 
     def begin_close(self) -> None:
         """Deregister the worker, and signal all item functions to stop. Idempotent, and does not block."""

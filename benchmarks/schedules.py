@@ -23,7 +23,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 
 import coord
 from benchmarks.processes import ROOT, Failed, temporary_directory, usage_of
-from coord._consensus.wire.timetable import Timetable
+from coord._records.timetable import Timetable
 
 sys.path += [str(ROOT / "tests"), str(ROOT / "tests" / "real")]
 

@@ -14,13 +14,6 @@ from functools import partial
 from coord._client.counters import Counters
 from coord._client.loop import Loop
 from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire.job_items import ITEM
-from coord._consensus.wire.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
-from coord._consensus.wire.job_state import StoredRun, read_run
-from coord._consensus.wire.job_summary import DONE, LOCK, record_path
-from coord._consensus.wire.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
-from coord._consensus.wire.set_summary import Overview
-from coord._consensus.wire.timetable import period_key
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
 from coord._features.candidate import ELECTIONS
@@ -36,6 +29,13 @@ from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
+from coord._records.job_items import ITEM
+from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
+from coord._records.job_state import StoredRun, read_run
+from coord._records.job_summary import DONE, LOCK, record_path
+from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
+from coord._records.set_summary import Overview
+from coord._records.timetable import period_key
 from coord.errors import ClosedError, CoordError, QueueFull, Unavailable
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample

@@ -30,13 +30,14 @@ from coord._features.jobs.stacks import stack_of
 from coord._features.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
 from coord._features.lock import ELECTION, lock_delay
 from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
-from coord._features.work import AsyncHook, Work, WorkCall
+from coord._features.work import AsyncHook, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, is_async, name_of
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, needs_caller
+from coord._records.work import Work
 from coord.errors import CoordError, Moved, Unavailable
 
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from coord._consensus.wire.job_summary import LOCK
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.candidate import Candidate
 from coord._features.election import begin_close_all
@@ -16,6 +15,7 @@ from coord._features.jobs.timer import TIMER
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
 from coord._process.shutdown import STOP_SECONDS, grace_seconds
+from coord._records.job_summary import LOCK
 
 _log = Log("coord.jobs")
 

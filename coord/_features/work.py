@@ -6,11 +6,10 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ContextDecorator, ExitStack
 from contextvars import copy_context
-from dataclasses import dataclass
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
 from types import TracebackType
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
@@ -19,17 +18,7 @@ from coord._platform import logs
 from coord._platform.callbacks import check_ignored, discard, implementation, is_async, name_of
 from coord._platform.threads import is_awaited
 from coord._process import shutdown
-
-
-@dataclass(slots=True, frozen=True)
-class Work:
-    """Describes one call of a background function to the wrappers of `Coordinator.wrap_work`."""
-
-    #: "schedule" for a scheduled or triggered run, "election" for a hook, or "shard" for a shard function.
-    kind: Literal["schedule", "election", "shard"]
-    #: The name of the schedule, the election or the shard set.
-    name: str
-
+from coord._records.work import Work
 
 Wrapper = TypeVar("Wrapper", bound=Callable[[Work], AbstractContextManager[object]])
 #: The wrappers of background work, outermost first.

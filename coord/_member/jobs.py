@@ -18,7 +18,10 @@ from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_state import (
+from coord._consensus.wire.owner_names import shown
+from coord._platform.gil import yield_gil
+from coord._platform.interrupts import call_locked
+from coord._records.job_state import (
     JobHolder,
     StoredRun,
     holders_by_job,
@@ -27,10 +30,7 @@ from coord._consensus.wire.job_state import (
     read_run,
     recent_runs,
 )
-from coord._consensus.wire.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
-from coord._consensus.wire.owner_names import shown
-from coord._platform.gil import yield_gil
-from coord._platform.interrupts import call_locked
+from coord._records.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.

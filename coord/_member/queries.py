@@ -17,9 +17,9 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import INTENT
 from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire import shard_layout
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.timetable import SERVING
+from coord._records import shard_layout
+from coord._records.timetable import SERVING
 
 
 class QueriedState(Protocol):

@@ -21,10 +21,7 @@ from coord._consensus.paxos.operations import DECISION
 from coord._consensus.raft.quorum import majority
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire.job_pause import active_pauses
-from coord._consensus.wire.job_summary import RUNNING
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.shard_summary import ShardSummary, is_shard_lock
 from coord._member import queries
 from coord._member.elastic.manager import ElasticManager
 from coord._member.indexed_state import IndexedState
@@ -34,6 +31,9 @@ from coord._member.peer_monitor import PeerMonitor
 from coord._member.registers import Registers
 from coord._member.state import ReplicaState
 from coord._member.status import MemberRow, ReplicaStatus
+from coord._records.job_pause import active_pauses
+from coord._records.job_summary import RUNNING
+from coord._records.shard_summary import ShardSummary, is_shard_lock
 from coord.options import FRAME_MARGIN_BYTES
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.

@@ -11,12 +11,12 @@ from typing import Generic, TypeVar
 from coord._consensus.machine.config_store import ConfigStore, unpack
 from coord._consensus.machine.job_usage import RETRY_DELAYS
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_pause import Pause, is_pause_path, read_pause
-from coord._consensus.wire.job_summary import JobSummary
-from coord._consensus.wire.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
-from coord._consensus.wire.set_summary import Overview, SetSummary, fold, is_part, summarize_sets, without_parts
-from coord._consensus.wire.timetable import SCHEDULES, SERVING
 from coord._platform.gil import yield_gil
+from coord._records.job_pause import Pause, is_pause_path, read_pause
+from coord._records.job_summary import JobSummary
+from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
+from coord._records.set_summary import Overview, SetSummary, fold, is_part, summarize_sets, without_parts
+from coord._records.timetable import SCHEDULES, SERVING
 from coord.errors import UnstorableValue
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire.shard_layout import PLANNER
+from coord._records.shard_layout import PLANNER
 
 #: Seconds after its last leader or candidate until an election is assumed to have been removed on purpose.
 RETIRED_SECONDS = 3600.0

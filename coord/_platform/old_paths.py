@@ -48,6 +48,11 @@ MOVED = {
     "system.shutdown": "_process.shutdown",
     "transactions": "_features.transactions",
     "wire": "_consensus.wire",
+    "wire.job_summary": "_records.job_summary",
+    "wire.schedule_summary": "_records.schedule_summary",
+    "wire.shard_layout": "_records.shard_layout",
+    "wire.shard_summary": "_records.shard_summary",
+    "wire.timetable": "_records.timetable",
     # 0.1.0: the modules that its manual or its pickles name
     "api.config_writes": "_features.calls.config_writes",
     "api.status": "_features.calls.status",

@@ -14,8 +14,8 @@ from coord._features.checks import check_name
 from coord._features.lock import ELECTION
 from coord._features.transfers.listing import ElectionRow
 from coord._features.transfers.operation import NoAnswer, transfer
-from coord._features.transfers.record import WAIT_SECONDS_MAX
 from coord._platform.strings import printable
+from coord._records.election_transfer import WAIT_SECONDS_MAX
 from coord.cli.config import check_release
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ANSWER_SECONDS, ControlStore

@@ -15,7 +15,6 @@ from datetime import datetime
 from functools import partial
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._consensus.wire.job_items import item_job, set_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.dashboard.job_rows import item_rows
 from coord._features.jobs import operations
@@ -26,6 +25,7 @@ from coord._features.jobs.triggers import trigger
 from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
 from coord._platform.users import current_user
+from coord._records.job_items import item_job, set_of
 from coord.cli import job_output
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ControlStore

@@ -11,12 +11,12 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import CommandError
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
-from coord._consensus.wire.job_state import JobHolder, holders_by_job
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.revocation import CANNOT_REVOKE
 from coord._features.jobs.records import LOCK, timestamp
 from coord._features.jobs.rules import Period, Update
 from coord._platform.clock import clock
+from coord._records.job_state import JobHolder, holders_by_job
 from coord.cli.output import complain
 from coord.errors import Conflict, CoordError
 

@@ -12,8 +12,8 @@ from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
-from coord._consensus.wire import shard_layout
-from coord._consensus.wire.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
+from coord._records import shard_layout
+from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 from coord.cli.flags import add_node_arguments
 from coord.cli.output import report, table
 from coord.cli.selection import selected

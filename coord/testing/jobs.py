@@ -8,8 +8,6 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord._consensus.wire.job_items import item_of, set_of
-from coord._consensus.wire.job_pause import read_pause
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.config_map import ConfigMap
 from coord._features.coordinator import Coordinator
@@ -22,8 +20,11 @@ from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.sets.store import find_item
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS
-from coord._features.work import Work, WorkCall
+from coord._features.work import WorkCall
 from coord._platform.threads import ReentrantEvent, wait_in_slices
+from coord._records.job_items import item_of, set_of
+from coord._records.job_pause import read_pause
+from coord._records.work import Work
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown

@@ -25,9 +25,9 @@ from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
-from coord._consensus.wire import shard_layout
 from coord._consensus.wire.owner_names import shown
 from coord._platform.clock import clock
+from coord._records import shard_layout
 from coord.errors import IdentityError, QuotaExceeded, Unavailable
 
 #: A blocking request joins the queue after losing this many races for a free lock.

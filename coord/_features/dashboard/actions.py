@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
-from coord._consensus.wire.job_summary import TEXT_LENGTH_MAX
 from coord._features.calls.caller import Caller
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.dashboard.job_cache import JOB_CACHE
@@ -20,6 +19,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import ELECTION
 from coord._features.transfers.listing import list_elections
 from coord._features.transfers.operation import transfer
+from coord._records.job_summary import TEXT_LENGTH_MAX
 from coord.errors import CoordError, OutcomeUnknown
 
 #: An action waits this many seconds for the group, and "run" waits as long for the result.

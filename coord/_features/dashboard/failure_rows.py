@@ -7,10 +7,10 @@ from typing import Any
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
-from coord._consensus.wire.shard_layout import PLANNER
 from coord._features.dashboard.job_rows import first_line
-from coord._features.work import Work
-from coord._features.work_failures import WorkFailure
+from coord._records.shard_layout import PLANNER
+from coord._records.work import Work
+from coord._records.work_failure import WorkFailure
 
 
 def with_failures(

@@ -14,11 +14,12 @@ from coord._features.dashboard.job_rows import STATES, job_row, state_of
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.work import Work
-from coord._features.work_failures import WorkFailure, read_failures
+from coord._features.work_failures import read_failures
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
+from coord._records.work import Work
+from coord._records.work_failure import WorkFailure
 from coord.errors import CoordError
 
 _log = Log("coord.dashboard")

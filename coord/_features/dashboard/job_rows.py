@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from coord._consensus.wire.job_items import item_of
-from coord._consensus.wire.set_summary import COUNTED, TROUBLED_MAX, SetSummary
-from coord._consensus.wire.timetable import Timetable
-from coord._features.jobs.attempts import Attempt
 from coord._features.jobs.listing import JobStatus
 from coord._features.jobs.records import DONE, PAUSED, RUNNING
+from coord._records.job_attempts import Attempt
+from coord._records.job_items import item_of
+from coord._records.set_summary import COUNTED, TROUBLED_MAX, SetSummary
+from coord._records.timetable import Timetable
 from coord.errors import ConfigurationError
 
 #: The states of a job, worst first.

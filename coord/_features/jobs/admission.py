@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
-from coord._consensus.wire.job_state import read_run
 from coord._features.calls.caller import Caller
 from coord._features.checks import FOREVER, timeout_seconds
 from coord._features.held_work import is_inside_work
@@ -25,6 +24,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.lock import Lock, abandon, gate_notice
 from coord._member.replica import Replica
 from coord._platform.logs import Log
+from coord._records.job_state import read_run
 from coord.errors import CoordError, Unavailable
 
 _log = Log("coord.jobs")

@@ -12,7 +12,6 @@ from typing import NamedTuple, TypeVar
 
 from coord._consensus.machine.job_selection import SAMPLE, SAMPLE_MAX
 from coord._consensus.machine.records import KeyRecord
-from coord._consensus.wire.job_pause import is_pause_path
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.config_map import ConfigMap
@@ -21,6 +20,7 @@ from coord._features.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, jo
 from coord._features.jobs.rules import Period
 from coord._features.jobs.selection import select_records
 from coord._platform.logs import Log
+from coord._records.job_pause import is_pause_path
 from coord.errors import Conflict, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")

@@ -10,7 +10,6 @@ from datetime import datetime, timedelta, tzinfo
 from functools import partial
 from typing import Any
 
-from coord._consensus.wire.timetable import Timetable
 from coord._durations import in_seconds
 from coord._features.callables import Name
 from coord._features.calls.caller import Caller, CallerVar
@@ -19,6 +18,7 @@ from coord._features.config_map import ConfigMap
 from coord._features.jobs import operations, successes, triggers
 from coord._features.jobs.records import DONE, RAN, JobRun, check_due, timestamp
 from coord._features.jobs.store import CoordinatorStore
+from coord._records.timetable import Timetable
 from coord.errors import CoordError
 
 #: A view of the keys of `definition.DECLARED`. That module imports this one.

@@ -8,9 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from zoneinfo import ZoneInfo
 
-from coord._consensus.wire.job_summary import summarize
-from coord._consensus.wire.schedule_summary import declared_in
-from coord._consensus.wire.timetable import SCHEDULES, SERVING, Timetable, period_key
 from coord._durations import in_seconds
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller, CallerVar
@@ -23,6 +20,9 @@ from coord._features.jobs.rules import Put, Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
+from coord._records.job_summary import summarize
+from coord._records.schedule_summary import declared_in
+from coord._records.timetable import SCHEDULES, SERVING, Timetable, period_key
 from coord.errors import ConfigurationError, Conflict, CoordError
 
 if TYPE_CHECKING:

@@ -14,13 +14,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from coord._consensus.wire.job_items import set_of
-from coord._consensus.wire.job_summary import key_lock
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.losses import call_for, report_loss
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
-from coord._features.jobs.attempts import ERROR_LENGTH_MAX, attempts_in
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
@@ -31,6 +28,9 @@ from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
+from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
+from coord._records.job_items import set_of
+from coord._records.job_summary import key_lock
 from coord.errors import (
     AlreadyHeld,
     ClosedError,

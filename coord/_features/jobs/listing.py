@@ -9,18 +9,23 @@ from difflib import get_close_matches
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.job_items import ANNOUNCED, SLOTS, item_of, set_of
-from coord._consensus.wire.job_pause import Pause, is_pause_path, last_pauses, read_pause
-from coord._consensus.wire.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
-from coord._consensus.wire.job_summary import FAILED, INTERRUPTED, JobSummary
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.schedule_summary import (
+from coord._features.calls.config_writes import Entry
+from coord._features.jobs.crowding import wait_limit
+from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
+from coord._features.jobs.store import JobStore
+from coord._records.job_attempts import Attempt, ordered_attempts
+from coord._records.job_items import ANNOUNCED, SLOTS, item_of, set_of
+from coord._records.job_pause import Pause, is_pause_path, last_pauses, read_pause
+from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
+from coord._records.job_summary import FAILED, INTERRUPTED, JobSummary
+from coord._records.schedule_summary import (
     ScheduleSummary,
     declared_in,
     read_schedule,
     summarize_schedules,
 )
-from coord._consensus.wire.set_summary import (
+from coord._records.set_summary import (
     Overview,
     SetSummary,
     fold,
@@ -28,12 +33,7 @@ from coord._consensus.wire.set_summary import (
     summarize_sets,
     without_parts,
 )
-from coord._consensus.wire.timetable import SCHEDULES, SERVING, serving_owner
-from coord._features.calls.config_writes import Entry
-from coord._features.jobs.attempts import Attempt, ordered_attempts
-from coord._features.jobs.crowding import wait_limit
-from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
-from coord._features.jobs.store import JobStore
+from coord._records.timetable import SCHEDULES, SERVING, serving_owner
 from coord.errors import CoordError
 
 #: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.

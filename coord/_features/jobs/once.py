@@ -22,8 +22,6 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._consensus.machine.values import encode_value
-from coord._consensus.wire.job_items import SLOTS, SLOTS_LABEL
-from coord._consensus.wire.job_summary import key_lock, summarize
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar
@@ -57,6 +55,8 @@ from coord._features.lock import Lock, check_delay, labelled, publishing
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
+from coord._records.job_items import SLOTS, SLOTS_LABEL
+from coord._records.job_summary import key_lock, summarize
 from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:

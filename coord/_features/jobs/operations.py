@@ -8,19 +8,19 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from coord._consensus.wire.job_items import COMPLETED, ITEM, item_of, timetable_path
-from coord._consensus.wire.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
-from coord._consensus.wire.job_state import JobHolder, read_run
-from coord._consensus.wire.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
-from coord._consensus.wire.timetable import SCHEDULES
 from coord._consensus.wire.version import active
-from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.listing import JobStatus, Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
 from coord._features.jobs.rules import Failure, Put
 from coord._features.jobs.sets.store import commit_for
 from coord._features.jobs.store import JobStore
+from coord._records.job_attempts import attempts_in
+from coord._records.job_items import COMPLETED, ITEM, item_of, timetable_path
+from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
+from coord._records.job_state import JobHolder, read_run
+from coord._records.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
+from coord._records.timetable import SCHEDULES
 from coord.errors import ConfigurationError, CoordError
 
 #: A pause stays on record for this many seconds after its end.

@@ -10,8 +10,8 @@ import math
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.records import KEEP_SECONDS
+from coord._records.timetable import Timetable
 from coord.errors import CoordError
 
 #: Seconds between two renewals of the timetable's key by one process.

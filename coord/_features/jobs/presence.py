@@ -19,8 +19,6 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.schedule_summary import declared_in
-from coord._consensus.wire.timetable import serving_key, serving_owner
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
@@ -29,6 +27,8 @@ from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.records import LOCK
 from coord._platform.logs import Log
 from coord._platform.threads import Task
+from coord._records.schedule_summary import declared_in
+from coord._records.timetable import serving_key, serving_owner
 from coord.errors import AuthenticationError, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")

@@ -8,12 +8,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from coord._consensus.wire.job_items import ITEM
-from coord._consensus.wire.job_summary import job_of, number_in
 from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
 from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
+from coord._records.job_items import ITEM
+from coord._records.job_summary import job_of, number_in
 from coord.errors import Conflict
 
 #: The fields of a record that stay the same from the start of an attempt until its end.

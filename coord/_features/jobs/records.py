@@ -11,14 +11,14 @@ from typing import Any
 
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
-from coord._consensus.wire.job_summary import DONE as DONE
-from coord._consensus.wire.job_summary import FAILED as FAILED
-from coord._consensus.wire.job_summary import LOCK as LOCK
-from coord._consensus.wire.job_summary import RECORDS as RECORDS
-from coord._consensus.wire.job_summary import RUNNING as RUNNING
-from coord._consensus.wire.job_summary import job_of as job_of
-from coord._consensus.wire.job_summary import record_path as record_path
 from coord._platform.strings import plain
+from coord._records.job_summary import DONE as DONE
+from coord._records.job_summary import FAILED as FAILED
+from coord._records.job_summary import LOCK as LOCK
+from coord._records.job_summary import RECORDS as RECORDS
+from coord._records.job_summary import RUNNING as RUNNING
+from coord._records.job_summary import job_of as job_of
+from coord._records.job_summary import record_path as record_path
 from coord.errors import ConfigurationError
 
 #: The values of `JobRun.outcome`, besides DONE.

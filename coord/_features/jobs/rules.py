@@ -11,16 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coord._consensus.wire.job_pause import pause_path, pause_scopes, read_pause
-from coord._consensus.wire.job_state import position_of, read_run
-from coord._consensus.wire.job_summary import number_in, summarize
 from coord._features.jobs import successes
-from coord._features.jobs.attempts import (
-    DETAILS,
-    history_after,
-    stored_error,
-    stored_traceback,
-)
 from coord._features.jobs.key_history import KeyUse
 from coord._features.jobs.records import (
     DONE,
@@ -35,6 +26,15 @@ from coord._features.jobs.records import (
     record_path,
     retry_path,
 )
+from coord._records.job_attempts import (
+    DETAILS,
+    history_after,
+    stored_error,
+    stored_traceback,
+)
+from coord._records.job_pause import pause_path, pause_scopes, read_pause
+from coord._records.job_state import position_of, read_run
+from coord._records.job_summary import number_in, summarize
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry

@@ -7,11 +7,11 @@ import traceback
 from collections.abc import Iterator
 from types import FrameType
 
-from coord._features.jobs.attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 from coord._platform.interrupts import ignoring
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened_lines
 from coord._platform.tracebacks import application_traceback, is_internal
+from coord._records.job_attempts import ERROR_LENGTH_MAX, TRACEBACK_LENGTH_MAX
 
 _Frames = list[tuple[FrameType, int]]
 

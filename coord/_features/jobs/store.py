@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 from coord._client.loop import Loop
 from coord._consensus.machine.job_selection import RECENT
-from coord._consensus.wire.job_state import JobHolder, holders_by_job
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
@@ -24,6 +23,7 @@ from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.selection import select_records
 from coord._member.jobs import job_holder
 from coord._platform.logs import Log
+from coord._records.job_state import JobHolder, holders_by_job
 from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 
 _log = Log("coord.jobs")

@@ -12,9 +12,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from coord._consensus.wire.job_summary import DONE, RECORDS, job_of, number_in, record_path, summarize
-from coord._consensus.wire.timetable import SCHEDULES, Timetable, period_key
-from coord._features.jobs.attempts import attempts_in
+from coord._records.job_attempts import attempts_in
+from coord._records.job_summary import DONE, RECORDS, job_of, number_in, record_path, summarize
+from coord._records.timetable import SCHEDULES, Timetable, period_key
 from coord.errors import ConfigurationError
 
 #: A due time that is more than this many seconds in the future comes from a wrong clock. It must not hide later runs.

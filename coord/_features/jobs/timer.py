@@ -20,8 +20,6 @@ from functools import partial
 
 from coord._client.loop import Loop
 from coord._consensus.machine.records import KeyRecord
-from coord._consensus.wire.job_items import ANNOUNCED, set_of
-from coord._consensus.wire.timetable import SERVING, period_key
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.followed import Followed, value_of
 from coord._features.hold import Hold
@@ -44,6 +42,8 @@ from coord._features.jobs.triggers import TRIGGERS, read_trigger
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._platform.logs import Log
+from coord._records.job_items import ANNOUNCED, set_of
+from coord._records.timetable import SERVING, period_key
 from coord.errors import CoordError
 
 _log = Log("coord.jobs")

@@ -12,16 +12,16 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from coord._consensus.wire.job_items import item_of, set_of
-from coord._consensus.wire.job_state import read_run
-from coord._consensus.wire.job_summary import INTERRUPTED, text_in
-from coord._features.jobs.attempts import Attempt, attempts_in
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.records import DONE, RUNNING, record_path
 from coord._features.jobs.rules import Put, Trigger, Update, is_resumable
 from coord._features.jobs.sets.store import completed_dues, find_item
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.successes import due_of
+from coord._records.job_attempts import Attempt, attempts_in
+from coord._records.job_items import item_of, set_of
+from coord._records.job_state import read_run
+from coord._records.job_summary import INTERRUPTED, text_in
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.

@@ -12,8 +12,6 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from coord._client.loop import Loop
-from coord._consensus.wire.job_pause import pause_path, pause_scopes, read_pause
-from coord._consensus.wire.timetable import period_key
 from coord._features.followed import Followed, value_of
 from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilter, ScheduleCheck, Step
 from coord._features.jobs.definition import Schedule
@@ -24,6 +22,8 @@ from coord._features.jobs.rules import Trigger
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord._process.server import admits_run, is_due_for_recycling
+from coord._records.job_pause import pause_path, pause_scopes, read_pause
+from coord._records.timetable import period_key
 
 _log = Log("coord.jobs")
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from coord._client.loop import Loop
-from coord._consensus.wire.job_pause import last_pauses
 from coord._features.dashboard.failure_rows import with_failures
 from coord._features.jobs.listing import JobStatus, with_states
 from coord._features.problems.find import LISTED_MAX, find_problems, why_outdated
@@ -19,6 +18,7 @@ from coord._member.jobs import job_summaries
 from coord._member.problem_kinds import GROUP, KINDS, MEMBER_KINDS, NOTICE, Problem
 from coord._member.report import work_report
 from coord._platform.logs import Log
+from coord._records.job_pause import last_pauses
 
 _log = Log("coord.health")
 

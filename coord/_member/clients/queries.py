@@ -42,7 +42,6 @@ from coord._consensus.wire.client_messages import (
     QueryRequest,
     QueryResponse,
 )
-from coord._consensus.wire.job_summary import LOCK as JOB_LOCK
 from coord._consensus.wire.version import active
 from coord._member import queries
 from coord._member.clients.connections import AttachedClient, Connections
@@ -55,6 +54,7 @@ from coord._member.registers import Registers
 from coord._member.report import Report
 from coord._member.state import ReplicaState
 from coord._member.status import MemberRow, ReplicaStatus
+from coord._records.job_summary import LOCK as JOB_LOCK
 from coord.errors import CoordError
 
 #: A generous estimate of a row's size in a message, excluding its key and value.

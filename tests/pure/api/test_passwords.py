@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from coord._consensus.wire.job_summary import summarize
 from coord._features.jobs import rules
-from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
+from coord._records.job_attempts import attempts_in
+from coord._records.job_summary import summarize
 from coord.cli.once_ls import _entries
 
 PASSWORD = "§" * 12

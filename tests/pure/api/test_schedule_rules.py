@@ -4,7 +4,6 @@ import math
 
 import pytest
 
-from coord._consensus.wire.timetable import Timetable
 from coord._features.jobs.order import Place
 from coord._features.jobs.plan import (
     RENEW_SECONDS,
@@ -15,6 +14,7 @@ from coord._features.jobs.plan import (
     key_ttl,
     parse,
 )
+from coord._records.timetable import Timetable
 
 HOUR, DAY, YEAR = 3600, 86_400, 365 * 86_400
 #: 2026-01-01 00:00 UTC.

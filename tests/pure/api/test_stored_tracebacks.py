@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import traceback
 
-from coord._features.jobs.attempts import TRACEBACK_LENGTH_MAX, stored_traceback
 from coord._features.jobs.stacks import traceback_of
+from coord._records.job_attempts import TRACEBACK_LENGTH_MAX, stored_traceback
 
 
 def test_only_whole_lines_are_omitted() -> None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coord._consensus.wire.timetable import Timetable, period_key
 from coord._features.jobs import rules, successes
 from coord._features.jobs.records import record_path
+from coord._records.timetable import Timetable, period_key
 
 NOW = 1_800_000_000.0
 KEY = Timetable(60, "UTC").path("job")

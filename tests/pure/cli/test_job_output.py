@@ -2,9 +2,9 @@
 
 import pytest
 
-from coord._consensus.wire.schedule_summary import ScheduleSummary
-from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.listing import JobStatus
+from coord._records.job_attempts import attempts_in
+from coord._records.schedule_summary import ScheduleSummary
 from coord.cli import job_output
 
 

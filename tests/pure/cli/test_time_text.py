@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli.test_settings import needs_toml, read
-from coord._consensus.wire.timetable import period_key
 from coord._platform.time_text import parse_duration, parse_time
+from coord._records.timetable import period_key
 from coord.cli.commands import build_parser
 from coord.cli.output import local_time, zoned_time
 from coord.cli.parser import actions_of

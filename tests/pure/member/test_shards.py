@@ -7,9 +7,9 @@ import pytest
 from coord._client.counters import Counters
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
-from coord._consensus.wire import shard_layout
-from coord._consensus.wire.shard_layout import StoredPlan, lock_name
-from coord._consensus.wire.shard_summary import ShardSummary, read_set, summarize_set
+from coord._records import shard_layout
+from coord._records.shard_layout import StoredPlan, lock_name
+from coord._records.shard_summary import ShardSummary, read_set, summarize_set
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Sample

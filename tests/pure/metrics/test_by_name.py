@@ -4,7 +4,7 @@ import pytest
 
 import coord
 from coord._client.counters import Counters
-from coord._consensus.wire.job_summary import JobSummary
+from coord._records.job_summary import JobSummary
 from coord.metrics import by_name, names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import JOB, LOCK, Sample

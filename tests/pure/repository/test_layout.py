@@ -87,7 +87,7 @@ WALL_CLOCK_USERS = {
 #: The only doors to these libraries.
 DOORS = {
     "zmq": ("coord.transports",),
-    "cronsim": ("coord._consensus.wire.timetable",),
+    "cronsim": ("coord._records.timetable",),
     "prometheus_client": ("coord.metrics",),
     "psycopg": ("coord._backends.postgres", "coord._backends.extras"),
     "urllib3": ("coord._backends.etcd.gateway", "coord._backends.extras"),

@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 import pytest
 
 from coord import ConfigurationError
-from coord._consensus.wire import timetable as module
-from coord._consensus.wire.timetable import Timetable, period_key
+from coord._records import timetable as module
+from coord._records.timetable import Timetable, period_key
 from support import dst_cases
 
 

@@ -8,8 +8,8 @@ import pytest
 import coord
 from cli.harness import output, parsed, run
 from coord._consensus.security.keys import generate
-from coord._consensus.wire.job_summary import record_path
-from coord._consensus.wire.timetable import Timetable, period_key
+from coord._records.job_summary import record_path
+from coord._records.timetable import Timetable, period_key
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -10,8 +10,8 @@ import pytest
 import coord
 import coord.aio
 from conformance.holds import catch_up
-from coord._consensus.wire.timetable import Timetable, period_key
 from coord._features.jobs.records import record_path
+from coord._records.timetable import Timetable, period_key
 from schedules.outage import LONG_PERIOD
 from support.waiting import until
 

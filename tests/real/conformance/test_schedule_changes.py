@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.holds import catch_up, sync
-from coord._consensus.wire.timetable import Timetable
+from coord._records.timetable import Timetable
 from schedules.outage import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from conformance.holds import sync
-from coord._consensus.wire.job_items import COMPLETED, SLOTS, item_job
+from coord._records.job_items import COMPLETED, SLOTS, item_job
 from schedules.outage import LONG_PERIOD
 from schedules.sets import FUTURE, HOUR, PAST, await_empty, item_keys
 from support.waiting import MAX_WAIT, until

@@ -12,8 +12,8 @@ import pytest
 import coord
 import coord.aio
 from conformance.holds import catch_up, sync
-from coord._consensus.wire.timetable import Timetable, period_key
 from coord._features.jobs.once import records
+from coord._records.timetable import Timetable, period_key
 from schedules.outage import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until
 

@@ -11,7 +11,7 @@ import pytest
 import coord
 from commits.databases import Database
 from coord._consensus.security.permissions import TRANSACTIONS
-from coord._consensus.wire.timetable import Timetable
+from coord._records.timetable import Timetable
 from coord.testing import Group
 from support.public_parameters import parameters
 from support.shard_workers import Worker, short_delays  # noqa: F401

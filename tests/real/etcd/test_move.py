@@ -20,8 +20,8 @@ from coord._backends.control.client import ControlClient
 from coord._backends.etcd import kv
 from coord._backends.etcd.gateway import Gateway
 from coord._backends.etcd.layout import Layout
-from coord._consensus.wire.job_summary import record_path
-from coord._consensus.wire.timetable import period_key
+from coord._records.job_summary import record_path
+from coord._records.timetable import period_key
 from coord.cli import move_etcd
 from schedules.sets import check_items, store_items
 from support.etcd_servers import Etcd, soon

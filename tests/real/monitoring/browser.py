@@ -14,8 +14,8 @@ import uvicorn
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 
-from coord._consensus.wire.timetable import Timetable
 from coord._features.calls.caller import caller_of
+from coord._records.timetable import Timetable
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -23,9 +23,9 @@ from selenium.webdriver.common.keys import Keys
 
 import coord
 import coord.contrib.flask
-from coord._consensus.wire.timetable import Timetable
 from coord._features.dashboard import actions, job_cache
 from coord._features.dashboard.job_cache import JOB_CACHE, JobCache
+from coord._records.timetable import Timetable
 from coord.contrib import dashboard
 from coord.health import Health
 from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401

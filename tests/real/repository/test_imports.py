@@ -54,7 +54,7 @@ import sys
 opened = []
 sys.addaudithook(lambda event, arguments: event == "open" and opened.append(str(arguments[0])))
 import coord, zoneinfo
-from coord._consensus.wire.timetable import Timetable
+from coord._records.timetable import Timetable
 def loaded():
     return "tzdata" in sys.modules or any(path.startswith(zoneinfo.TZPATH) for path in opened)
 Timetable("0 2 * * *", "UTC")

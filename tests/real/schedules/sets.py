@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
 
-from coord._consensus.wire.job_items import ITEM
+from coord._records.job_items import ITEM
 from schedules.outage import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 

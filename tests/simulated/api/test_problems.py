@@ -8,13 +8,13 @@ import pytest
 import coord
 import coord.testing
 from coord._backends.control.errors import CommandError
-from coord._consensus.wire.schedule_summary import ScheduleSummary
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.listing import JobStatus, with_states
 from coord._features.problems import monitor
 from coord._features.problems.find import find_problems
 from coord._member.problem_kinds import KINDS
 from coord._member.replica import member_of
+from coord._records.schedule_summary import ScheduleSummary
 from coord.cli import ok_to_stop
 from support.checkout import ROOT
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 import coord
-from coord._consensus.wire import shard_layout
 from coord._features.calls.caller import caller_of
 from coord._features.candidate import ELECTIONS
 from coord._features.recipes.shards.worker import WORKERS, Worker
 from coord._platform import logs
+from coord._records import shard_layout
 from coord.testing import Group
 
 

@@ -14,8 +14,8 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.leadership import calls_of
 from coord._features.transfers.listing import list_elections
 from coord._features.transfers.operation import NoAnswer, transfer
-from coord._features.transfers.record import REQUESTED, TRANSFERS, Transfer, transfer_key
 from coord._platform import logs
+from coord._records.election_transfer import REQUESTED, TRANSFERS, Transfer, transfer_key
 from coord.testing import Group
 from support.slow import slow
 from support.waiting import MAX_WAIT

@@ -11,10 +11,10 @@ from unittest.mock import patch
 import coord
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.values import decode_value
-from coord._consensus.wire.job_items import ITEM, timetable_path
-from coord._consensus.wire.job_summary import RECORDS, job_of
-from coord._consensus.wire.timetable import period_key, stored_timetable
 from coord._features.jobs.successes import due_of
+from coord._records.job_items import ITEM, timetable_path
+from coord._records.job_summary import RECORDS, job_of
+from coord._records.timetable import period_key, stored_timetable
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import NOON
 

@@ -12,12 +12,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 import coord
-from coord._consensus.wire.timetable import period_key
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
-from coord._features.jobs.attempts import attempts_in
 from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
+from coord._records.job_attempts import attempts_in
+from coord._records.timetable import period_key
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import NOON, Run
 

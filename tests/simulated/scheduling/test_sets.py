@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 
 import coord
-from coord._consensus.wire.job_items import ITEM
 from coord._features.calls.caller import caller_of
 from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
 from coord._features.jobs.timer import TIMER
+from coord._records.job_items import ITEM
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import DAY, HOUR, NOON, Run
 from scheduling.edits import Edits, moment

@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from coord._consensus.wire import shard_layout
 from coord._features.recipes.shards import ownership, planner
+from coord._records import shard_layout
 from shards.deployment import Deployment
 
 

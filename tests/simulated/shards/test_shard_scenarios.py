@@ -7,7 +7,7 @@ import math
 import pytest
 
 import coord
-from coord._consensus.wire.shard_layout import plan_key
+from coord._records.shard_layout import plan_key
 from shards.deployment import Deployment
 from shards.faults import run_seed
 from support.slow import seed_parameters, slow

@@ -9,9 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord._consensus.machine.commands import KEY_BYTES_MAX
-from coord._consensus.wire import shard_layout as keys
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.shard_layout import ITEMS_MAX, Layout
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.losses import report_loss
 from coord._features.checks import check_name, check_number
@@ -21,6 +19,8 @@ from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings
 from coord._features.recipes.shards.worker import Worker
 from coord._platform.callbacks import check_sync
+from coord._records import shard_layout as keys
+from coord._records.shard_layout import ITEMS_MAX, Layout
 from coord.errors import ClosedError, ConfigurationError
 
 if TYPE_CHECKING:

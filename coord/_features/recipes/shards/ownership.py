@@ -10,17 +10,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from coord._client.lock_request import NEW, SUBMITTED
-from coord._consensus.wire.shard_layout import Item, Layout, lock_name
 from coord._features.calls.caller import Caller
 from coord._features.candidate import RESIGNED, Candidate, check_may_work
 from coord._features.election_term import Term
 from coord._features.held_work import NotStarted, working_under
 from coord._features.hold import request_of
 from coord._features.leadership import Leadership, is_clean_exit
-from coord._features.work import Work, WorkCall
+from coord._features.work import WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
+from coord._records.shard_layout import Item, Layout, lock_name
+from coord._records.work import Work
 from coord.errors import LeadershipLost
 
 if TYPE_CHECKING:

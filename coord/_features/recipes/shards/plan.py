@@ -6,7 +6,7 @@ import hashlib
 import heapq
 from collections.abc import Iterable, Mapping, Sequence
 
-from coord._consensus.wire.shard_layout import Item
+from coord._records.shard_layout import Item
 
 
 def plan(

@@ -11,8 +11,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
-from coord._consensus.wire import shard_layout as keys
-from coord._consensus.wire.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker
 from coord._features.calls.caller import Caller
 from coord._features.election_term import Term
 from coord._features.hold import requirement
@@ -20,6 +18,8 @@ from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
 from coord._features.recipes.shards.ownership import ShardSettings, WorkerCandidate
 from coord._features.recipes.shards.plan import plan
 from coord._platform.logs import Log
+from coord._records import shard_layout as keys
+from coord._records.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker
 from coord.errors import CoordError, LeadershipLost
 
 if TYPE_CHECKING:

@@ -8,14 +8,14 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
-from coord._consensus.wire import shard_layout as keys
-from coord._consensus.wire.shard_layout import Item, StoredPlan
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.candidate import CLOSED, FOREVER
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner
 from coord._platform.logs import Log
+from coord._records import shard_layout as keys
+from coord._records.shard_layout import Item, StoredPlan
 from coord.errors import CoordError
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from typing import Any
 from campaigns.shards import journal
 from campaigns.shards.application import JOURNAL, NAME
 from coord._consensus.wire.owner_names import shown
-from coord._consensus.wire.shard_layout import worker_prefix
 from coord._platform.clock import clock
+from coord._records.shard_layout import worker_prefix
 from elastic.fleet import DEADLINE, Pod
 from elastic.loopback import LoopbackFleet
 

@@ -14,8 +14,8 @@ from campaigns.measuring import cpu_seconds
 from campaigns.shards import journal
 from campaigns.shards.application import NAME
 from campaigns.shards.fleet import ShardedFleet, pid_of
-from coord._consensus.wire.shard_layout import plan_key
 from coord._platform.clock import clock
+from coord._records.shard_layout import plan_key
 
 Results = dict[str, float]
 

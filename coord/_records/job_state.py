@@ -11,8 +11,8 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.job_items import SLOTS
-from coord._consensus.wire.job_summary import (
+from coord._records.job_items import SLOTS
+from coord._records.job_summary import (
     DONE,
     INTERRUPTED,
     KEY_LOCK,

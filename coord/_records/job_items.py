@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import unquote
 
 from coord._consensus.machine.job_usage import NEWEST
-from coord._consensus.wire.timetable import SCHEDULES
+from coord._records.timetable import SCHEDULES
 
 #: Separates the set's name from the item in the name of the item's job.
 ITEM = "/!/item="

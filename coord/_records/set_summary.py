@@ -7,10 +7,10 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
-from coord._consensus.wire.job_items import ITEM, SLOTS, set_of
-from coord._consensus.wire.job_pause import Pause, last_pauses
-from coord._consensus.wire.job_summary import DONE, RUNNING, JobSummary
-from coord._consensus.wire.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
+from coord._records.job_items import ITEM, SLOTS, set_of
+from coord._records.job_pause import Pause, last_pauses
+from coord._records.job_summary import DONE, RUNNING, JobSummary
+from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
 
 Row = TypeVar("Row", JobSummary, StoredSchedule, ScheduleSummary, Pause)
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
-from coord._consensus.wire.job_pause import Pause, last_pauses
-from coord._consensus.wire.job_summary import RUNNING, JobSummary
-from coord._consensus.wire.timetable import SCHEDULES, period_key
+from coord._records.job_pause import Pause, last_pauses
+from coord._records.job_summary import RUNNING, JobSummary
+from coord._records.timetable import SCHEDULES, period_key
 
 # Any writer can put values under SCHEDULES, so numbers and strings are bounded. A datetime ends with the year 9999.
 _NUMBER_MAX = 250_000_000_000

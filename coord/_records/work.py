@@ -1,0 +1,16 @@
+"""Identifies background work, in failure records and for the wrappers of `Coordinator.wrap_work`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+
+@dataclass(slots=True, frozen=True)
+class Work:
+    """Describes one call of a background function to the wrappers of `Coordinator.wrap_work`."""
+
+    #: "schedule" for a scheduled or triggered run, "election" for a hook, or "shard" for a shard function.
+    kind: Literal["schedule", "election", "shard"]
+    #: The name of the schedule, the election or the shard set.
+    name: str

@@ -8,14 +8,14 @@ from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import LeaderChange, Member, Status
 from coord._features.config_map import ABSENT, ConfigMap, Transaction
 from coord._features.coordinator import Coordinator
-from coord._features.election import Election
+from coord._features.elections.election import Election
+from coord._features.elections.leadership import Leader, Leadership, Observation
 from coord._features.fencing.guard import FenceGuard
-from coord._features.hold import Hold
 from coord._features.jobs.once import Job
 from coord._features.jobs.records import JobRun
 from coord._features.jobs.sets.handle import ScheduleItem, ScheduleSet
-from coord._features.leadership import Leader, Leadership, Observation
-from coord._features.lock import Holder, Lock, LockInfo, WaiterInfo
+from coord._features.locks.hold import Hold
+from coord._features.locks.lock import Holder, Lock, LockInfo, WaiterInfo
 from coord._features.pickles import exported_by, publish
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter

@@ -33,7 +33,7 @@ from coord._features.calls.outage_monitor import OutageMonitor
 from coord._features.calls.remote_view import RemoteView
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
-from coord._features.local_leader import LocalHost, mark_candidate
+from coord._features.elections.local_leader import LocalHost, mark_candidate
 from coord._platform.clock import clock
 from coord._platform.strings import shortened
 from coord._process import shutdown, startups

@@ -16,7 +16,7 @@ from coord._client.loop import Loop
 from coord._consensus.security.permissions import ELECTION
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
-from coord._features.candidate import ELECTIONS
+from coord._features.elections.candidate import ELECTIONS
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JOB_NAMES
 from coord._features.jobs.listing import overview_of, runs_of

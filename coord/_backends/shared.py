@@ -22,8 +22,8 @@ from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.status import Status
 from coord._features.coordinator import Coordinator
+from coord._features.elections.local_leader import LocalHost
 from coord._features.healthcheck import watch_health
-from coord._features.local_leader import LocalHost
 from coord._platform.clock import clock
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log

@@ -31,8 +31,8 @@ from coord._features.calls.config_writes import (
     renew_arguments,
 )
 from coord._features.calls.losses import call_for
-from coord._features.hold import Hold, requirement
-from coord._features.lock import Lock, abandon
+from coord._features.locks.hold import Hold, requirement
+from coord._features.locks.lock import Lock, abandon
 from coord._features.signatures import Updated
 from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync

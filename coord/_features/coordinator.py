@@ -11,9 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from coord._durations import in_seconds
-from coord._features import election as elections
 from coord._features import guesses
-from coord._features import lock as locks
 from coord._features import register as registers
 from coord._features.backend import Backend
 from coord._features.calls.caller import Caller
@@ -21,13 +19,15 @@ from coord._features.calls.status import Status
 from coord._features.checks import timeout_seconds
 from coord._features.cluster import Cluster
 from coord._features.config_map import ConfigMap
-from coord._features.election import Election, LeaderHook
+from coord._features.elections import election as elections
+from coord._features.elections.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
 from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
 from coord._features.jobs.sets.handle import ScheduleSet
-from coord._features.lock import Lock
+from coord._features.locks import lock as locks
+from coord._features.locks.lock import Lock
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
 from coord._features.recipes.counter import Counter
 from coord._features.recipes.party import Party

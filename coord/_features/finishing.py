@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from functools import partial
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.candidate import Candidate
-from coord._features.election import begin_close_all
-from coord._features.election_term import Term
+from coord._features.elections.candidate import Candidate
+from coord._features.elections.election import begin_close_all
+from coord._features.elections.term import Term
 from coord._features.jobs.timer import TIMER
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log

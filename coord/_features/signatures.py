@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, overload
 
 from coord._consensus.machine.values import Value
-from coord._features.leadership import Leadership
+from coord._features.elections.leadership import Leadership
 
 P = ParamSpec("P")
 S = TypeVar("S")

@@ -15,8 +15,8 @@ from coord._client.view import ConfigReader
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config_map import ConfigMap
+from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
-from coord._features.leadership import Leadership
 from coord._platform.logs import Log
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.job_summary import text_in

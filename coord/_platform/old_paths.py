@@ -16,11 +16,18 @@ from types import ModuleType
 MOVED = {
     # 0.2.0
     "api": "_features",
+    "api.blocks": "_features.locks.blocks",
+    "api.candidate": "_features.elections.candidate",
+    "api.election": "_features.elections.election",
+    "api.election_term": "_features.elections.term",
+    "api.hold": "_features.locks.hold",
     "api.job_cleanup": "_features.jobs.cleanup",
     "api.job_keys": "_features.jobs.key_history",
     "api.job_records": "_features.jobs.records",
     "api.job_rules": "_features.jobs.rules",
     "api.job_run": "_features.jobs.invocation",
+    "api.leadership": "_features.elections.leadership",
+    "api.lock": "_features.locks.lock",
     "api.once": "_features.jobs.once",
     "api.schedule": "_features.jobs.schedule",
     "api.schedule_job": "_features.jobs.definition",

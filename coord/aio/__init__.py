@@ -15,10 +15,10 @@ from coord._features import pickles as _pickles
 from coord._features.calls.config_writes import Entry as Entry
 from coord._features.calls.status import Member as Member
 from coord._features.calls.status import Status as Status
-from coord._features.hold import Hold as Hold
-from coord._features.leadership import Leader as Leader
-from coord._features.leadership import Leadership as Leadership
-from coord._features.lock import LockInfo as LockInfo
+from coord._features.elections.leadership import Leader as Leader
+from coord._features.elections.leadership import Leadership as Leadership
+from coord._features.locks.hold import Hold as Hold
+from coord._features.locks.lock import LockInfo as LockInfo
 from coord._features.recipes.shards.ownership import Shard as Shard
 from coord.aio.cluster import Cluster, Health
 from coord.aio.config_map import ConfigMap, Transaction

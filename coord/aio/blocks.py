@@ -1,8 +1,8 @@
 """Tracks the open `async with` blocks of locks, so that each `__aexit__` releases the right hold.
 
 A task does not identify a block, because an async generator or an `AsyncExitStack` can be entered by one task and
-exited by another. As in `coord._features.blocks`, the caller's frame identifies the block. Only the frame's id is
-stored, so that an abandoned coroutine or generator can still be garbage-collected, which ends its block.
+exited by another. As in `coord._features.locks.blocks`, the caller's frame identifies the block. Only the frame's
+id is stored, so that an abandoned coroutine or generator can still be garbage-collected, which ends its block.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR
 from types import FrameType
 
-from coord._features.blocks import in_tasks
 from coord._features.calls.caller import Caller
-from coord._features.hold import Hold, end_of, give_up
+from coord._features.locks.blocks import in_tasks
+from coord._features.locks.hold import Hold, end_of, give_up
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 

@@ -15,14 +15,14 @@ from inspect import isawaitable
 from types import SimpleNamespace, TracebackType
 from typing import Any, TypeVar
 
-from coord._features import election as elections
 from coord._features import guesses
-from coord._features import leadership as leaderships
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.losses import report_loss
-from coord._features.held_work import working_under
-from coord._features.hold import lost_event, why_not_held
-from coord._features.leadership import Leader, Leadership, calls_of, may_work
+from coord._features.elections import election as elections
+from coord._features.elections import leadership as leaderships
+from coord._features.elections.leadership import Leader, Leadership, calls_of, may_work
+from coord._features.locks.held_work import working_under
+from coord._features.locks.hold import lost_event, why_not_held
 from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result

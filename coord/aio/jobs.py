@@ -22,12 +22,12 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from coord._features.callables import Decorated, Name
-from coord._features.held_work import is_inside_work, working_under
 from coord._features.jobs.admission import Acquire, Admission, Sleep
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import NO_THREAD
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import JobRun
+from coord._features.locks.held_work import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
 from coord._platform.event_loops import Interruption, cancellations_of, outcome_of, this_task
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from coord._features import signatures as types
-    from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
+    from coord._features.locks.hold import Hold
 
 _log = Log("coord.jobs")
 

@@ -30,8 +30,8 @@ from coord.aio.jobs import AsyncJobDecorator, async_methods, execute, reporting_
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
+    from coord._features.locks.hold import Hold
     from coord._features.work import WorkCall
     from coord._platform.threads import Task
 

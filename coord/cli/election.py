@@ -11,9 +11,9 @@ from coord._backends.control.errors import TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
 from coord._features.checks import check_name
-from coord._features.lock import ELECTION
-from coord._features.transfers.listing import ElectionRow
-from coord._features.transfers.operation import NoAnswer, transfer
+from coord._features.elections.transfers.listing import ElectionRow
+from coord._features.elections.transfers.operation import NoAnswer, transfer
+from coord._features.locks.lock import ELECTION
 from coord._platform.strings import printable
 from coord._records.election_transfer import WAIT_SECONDS_MAX
 from coord.cli.config import check_release

@@ -28,8 +28,8 @@ import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._features.election import Election, leadership_of
-from coord._features.leadership import Leadership
+from coord._features.elections.election import Election, leadership_of
+from coord._features.elections.leadership import Leadership
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
 

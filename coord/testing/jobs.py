@@ -30,7 +30,7 @@ from coord.aio.bridge import spawn
 from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
 
 if TYPE_CHECKING:
-    from coord._features.hold import Hold
+    from coord._features.locks.hold import Hold
 
 
 def skip_retry_delays(coordinator: Coordinator | aio.Coordinator) -> None:

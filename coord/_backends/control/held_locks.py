@@ -39,10 +39,10 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.steps import WaitStep
 from coord._features.checks import check_name
-from coord._features.hold import Hold, end_of, give_up, reason_of, release_to, request_of
-from coord._features.leadership import encode
-from coord._features.lock import ELECTION, Acquisition, Lock, gate_notice
-from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
+from coord._features.elections.leadership import encode
+from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
+from coord._features.locks.hold import Hold, end_of, give_up, reason_of, release_to, request_of
+from coord._features.locks.lock import ELECTION, Acquisition, Lock, gate_notice
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair

@@ -11,14 +11,14 @@ from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_M
 from coord._features.calls.caller import Caller
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.dashboard.job_cache import JOB_CACHE
+from coord._features.elections.transfers.listing import list_elections
+from coord._features.elections.transfers.operation import transfer
 from coord._features.jobs import operations, triggers
 from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
 from coord._features.jobs.listing import JobStatus, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import ELECTION
-from coord._features.transfers.listing import list_elections
-from coord._features.transfers.operation import transfer
+from coord._features.locks.lock import ELECTION
 from coord._records.job_summary import TEXT_LENGTH_MAX
 from coord.errors import CoordError, OutcomeUnknown
 

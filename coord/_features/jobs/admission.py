@@ -15,13 +15,13 @@ from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
 from coord._features.calls.caller import Caller
 from coord._features.checks import FOREVER, timeout_seconds
-from coord._features.held_work import is_inside_work
-from coord._features.hold import Hold, end_of
 from coord._features.jobs.records import DONE, LOCK, RUNNING
 from coord._features.jobs.resumption import NewLocks, awaits_survivor
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, abandon, gate_notice
+from coord._features.locks.held_work import is_inside_work
+from coord._features.locks.hold import Hold, end_of
+from coord._features.locks.lock import Lock, abandon, gate_notice
 from coord._member.replica import Replica
 from coord._platform.logs import Log
 from coord._records.job_state import read_run

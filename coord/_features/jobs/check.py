@@ -11,7 +11,6 @@ from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from coord._features.hold import Hold, give_up
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
@@ -19,7 +18,8 @@ from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
 from coord._features.jobs.rules import Trigger, Update
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import gate_notice, has_outage
+from coord._features.locks.hold import Hold, give_up
+from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
 from coord._process.server import recycling_postponed

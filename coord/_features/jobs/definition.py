@@ -27,8 +27,8 @@ from coord.errors import ConfigurationError, Conflict, CoordError
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
-    from coord._features.hold import Hold
     from coord._features.jobs.invocation import JobInvocation
+    from coord._features.locks.hold import Hold
     from coord._features.work import WorkCall
     from coord._platform.threads import Task
 

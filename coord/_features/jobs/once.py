@@ -27,7 +27,6 @@ from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import report_skip
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
-from coord._features.held_work import working_under
 from coord._features.jobs.controls import JobControls
 from coord._features.jobs.invocation import JobInvocation, count, declare
 from coord._features.jobs.key_history import KeyHistory
@@ -51,7 +50,8 @@ from coord._features.jobs.records import (
 )
 from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock, check_delay, labelled, publishing
+from coord._features.locks.held_work import working_under
+from coord._features.locks.lock import Lock, check_delay, labelled, publishing
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
 
     from coord._features import signatures as types
     from coord._features.config_map import ConfigMap
-    from coord._features.hold import Hold
+    from coord._features.locks.hold import Hold
 
 _log = Log("coord.jobs")
 

@@ -18,7 +18,11 @@ from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import RunLosses
-from coord._features.hold import (
+from coord._features.jobs import rules
+from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
+from coord._features.jobs.store import CoordinatorStore
+from coord._features.jobs.threads import start_thread
+from coord._features.locks.hold import (
     Hold,
     end_of,
     give_up,
@@ -30,11 +34,7 @@ from coord._features.hold import (
     report_to,
     request_of,
 )
-from coord._features.jobs import rules
-from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
-from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.threads import start_thread
-from coord._features.lock import Lock, new_request
+from coord._features.locks.lock import Lock, new_request
 from coord._platform.logs import Log
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 

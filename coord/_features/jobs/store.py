@@ -16,11 +16,11 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
 from coord._features.config_map import ConfigMap, Transaction
-from coord._features.hold import Hold
 from coord._features.jobs.cleanup import commit_start, only_host
 from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.selection import select_records
+from coord._features.locks.hold import Hold
 from coord._member.jobs import job_holder
 from coord._platform.logs import Log
 from coord._records.job_state import JobHolder, holders_by_job

@@ -22,7 +22,6 @@ from coord._client.loop import Loop
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.followed import Followed, value_of
-from coord._features.hold import Hold
 from coord._features.jobs.batching import Batcher
 from coord._features.jobs.check import Finding, ScheduleCheck, Step
 from coord._features.jobs.crowding import has_room, longest_wait
@@ -41,6 +40,7 @@ from coord._features.jobs.threads import start_thread
 from coord._features.jobs.triggers import TRIGGERS, read_trigger
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
+from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
 from coord._records.job_items import ANNOUNCED, set_of
 from coord._records.timetable import SERVING, period_key

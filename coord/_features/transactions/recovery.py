@@ -17,8 +17,8 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.transaction_table import ABORTED, COMMITTED, FORGOTTEN, IN_DOUBT, INTENT
 from coord._consensus.security.permissions import TRANSACTIONS
 from coord._features.calls.caller import Caller
-from coord._features.hold import Hold, give_up
-from coord._features.lock import Lock
+from coord._features.locks.hold import Hold, give_up
+from coord._features.locks.lock import Lock
 from coord._features.transactions.participants.base import FORMAT_ID, MARKABLE, MarkableParticipant, Participant, Xid
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
 from coord._features.transactions.resource import Resource

@@ -25,7 +25,7 @@ from django.db.backends.signals import connection_created
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.lock import BEFORE_RELEASE
+from coord._features.locks.lock import BEFORE_RELEASE
 from coord._platform import forks
 from coord._process import frameworks
 from coord.contrib import asgi

@@ -16,7 +16,7 @@ import coord.aio
 from aio import support
 from aio.support import run, soon
 from coord._backends.etcd import kv
-from coord._features.candidate import ELECTIONS
+from coord._features.elections.candidate import ELECTIONS
 from support import etcd_servers
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from aio.support import one, run, soon
-from coord._features.candidate import ELECTIONS
+from coord._features.elections.candidate import ELECTIONS
 from support.waiting import MAX_WAIT, until
 
 

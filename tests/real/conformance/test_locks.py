@@ -13,7 +13,7 @@ import pytest
 import coord
 import coord.aio
 from conformance.holds import catch_up, enqueue, idle, in_thread, in_threads, take
-from coord._features import blocks
+from coord._features.locks import blocks
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Lock, coord.Hold)

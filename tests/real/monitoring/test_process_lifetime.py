@@ -9,7 +9,7 @@ import prometheus_client
 import coord
 from coord._backends.metric_readers import WorkerReader
 from coord._features.calls.caller import caller_of
-from coord._features.candidate import ELECTIONS
+from coord._features.elections.candidate import ELECTIONS
 from support.waiting import MAX_WAIT, until
 
 IN_CHILD = """

@@ -17,8 +17,8 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import blocks
 from coord._features.calls.caller import caller_of
+from coord._features.locks import blocks
 from support.waiting import MAX_WAIT, until
 from support.work import without_collections
 

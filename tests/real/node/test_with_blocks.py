@@ -19,7 +19,7 @@ import pytest
 from greenlet import greenlet
 
 import coord
-from coord._features import blocks
+from coord._features.locks import blocks
 from support.waiting import MAX_WAIT, until
 
 

@@ -14,7 +14,7 @@ import pytest
 import coord
 from coord._backends.client import ClientBackend
 from coord._backends.shared import SharedBackend
-from coord._features.lock import ELECTION
+from coord._features.locks.lock import ELECTION
 from coord._process.coordinators import lifecycle
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until

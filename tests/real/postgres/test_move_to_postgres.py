@@ -18,7 +18,7 @@ import coord
 from cli.harness import error_line, parsed, run, run_forked, run_process
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
-from coord._features.candidate import Candidate
+from coord._features.elections.candidate import Candidate
 from coord.cli.move_postgres import PostgresTarget
 from schedules.sets import check_items, store_items
 from support.node_group import STEADY

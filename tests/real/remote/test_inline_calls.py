@@ -18,7 +18,7 @@ from coord._consensus.machine import commands, lock_table
 from coord._consensus.machine.commands import WINDOW
 from coord._consensus.wire.client_messages import LockUpdate
 from coord._features.calls import inline_caller
-from coord._features.hold import give_up
+from coord._features.locks.hold import give_up
 from coord._platform import gil
 from coord.transports import inline_connection
 from remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client

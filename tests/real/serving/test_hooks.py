@@ -10,9 +10,9 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features import candidate
 from coord._features.calls.caller import caller_of
-from coord._features.candidate import ELECTIONS
+from coord._features.elections import candidate
+from coord._features.elections.candidate import ELECTIONS
 from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
 from support.waiting import MAX_WAIT, until

@@ -18,7 +18,7 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 import coord
-from coord._features import lock as locks
+from coord._features.locks import lock as locks
 from coord._platform import interrupts, logs, scopes, statements
 from coord.aio.schedule import _catch_exit
 from support.waiting import MAX_WAIT, until

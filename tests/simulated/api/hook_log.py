@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 
-from coord._features.election import Election
-from coord._features.leadership import Leadership
+from coord._features.elections.election import Election
+from coord._features.elections.leadership import Leadership
 
 
 class HookLog:

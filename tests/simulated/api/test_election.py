@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import coord
-from coord._features.election import Election
-from coord._features.leadership import Leader, Leadership
+from coord._features.elections.election import Election
+from coord._features.elections.leadership import Leader, Leadership
 from coord.testing import Group
 
 #: The default; `coord.testing` runs with defaults in virtual time.

@@ -13,8 +13,8 @@ import pytest
 
 import coord
 from api.hook_log import HookLog
-from coord._features.election import Election
-from coord._features.leadership import Leadership
+from coord._features.elections.election import Election
+from coord._features.elections.leadership import Leadership
 from coord.testing import Group
 from support.slow import seed_parameters
 

@@ -18,7 +18,7 @@ from coord._consensus.machine import transaction_commands
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
-from coord._features.hold import give_up
+from coord._features.locks.hold import give_up
 from coord._features.transactions.ledger import LEDGERS
 from coord.testing import Group
 from support.actors import Scheduler

@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from coord._consensus.machine import commands, replies
-from coord._features.hold import requirement
+from coord._features.locks.hold import requirement
 from coord._member.leader_tasks import LeaderTasks
 from coord.testing import Group
 from other_systems.harness import SECOND, TTL, MachineHarness, acquire, followers, must, settle

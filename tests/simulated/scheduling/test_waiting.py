@@ -18,7 +18,7 @@ from coord._features.finishing import begin_finishing
 from coord._features.jobs import presence
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.lock import Lock
+from coord._features.locks.lock import Lock
 from scheduling.deployment import HOUR, MINUTE, NOON
 from scheduling.preference import Scenario
 from scheduling.test_rules import fail, seconds

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from coord._client.lock_request import NEW, SUBMITTED
 from coord._features.calls.caller import Caller
-from coord._features.candidate import RESIGNED, Candidate, check_may_work
-from coord._features.election_term import Term
-from coord._features.held_work import NotStarted, working_under
-from coord._features.hold import request_of
-from coord._features.leadership import Leadership, is_clean_exit
+from coord._features.elections.candidate import RESIGNED, Candidate, check_may_work
+from coord._features.elections.leadership import Leadership, is_clean_exit
+from coord._features.elections.term import Term
+from coord._features.locks.held_work import NotStarted, working_under
+from coord._features.locks.hold import request_of
 from coord._features.work import WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.logs import Log

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller
-from coord._features.election_term import Term
-from coord._features.hold import requirement
+from coord._features.elections.term import Term
+from coord._features.locks.hold import requirement
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
 from coord._features.recipes.shards.ownership import ShardSettings, WorkerCandidate
 from coord._features.recipes.shards.plan import plan

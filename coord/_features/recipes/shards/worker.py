@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.candidate import CLOSED, FOREVER
+from coord._features.elections.candidate import CLOSED, FOREVER
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner

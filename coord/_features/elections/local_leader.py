@@ -16,7 +16,7 @@ from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name
-from coord._features.lock import ELECTION
+from coord._features.locks.lock import ELECTION
 from coord._platform import process_locks
 from coord.transports.address import Address
 

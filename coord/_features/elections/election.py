@@ -1,7 +1,7 @@
 """`coordinator.election(...)`: the user's handle on a candidate, and the decorators for leader-only functions.
 
 An election is an exclusive lock. This code runs on callers' threads, which record the desired state and wait for it.
-`coord._features.candidate` starts and ends terms on the loop's thread.
+`coord._features.elections.candidate` starts and ends terms on the loop's thread.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from coord._durations import in_seconds
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.losses import CURRENT_RUN, call_for, report_loss
-from coord._features.candidate import (
+from coord._features.checks import check_name, check_number, check_ttl, timeout_seconds
+from coord._features.elections.candidate import (
     CLOSED,
     ELECTIONS,
     FOREVER,
@@ -28,12 +29,11 @@ from coord._features.candidate import (
     Candidate,
     registering,
 )
-from coord._features.checks import check_name, check_number, check_ttl, timeout_seconds
-from coord._features.election_term import Term
-from coord._features.held_work import working_under
-from coord._features.hold import why_not_held
-from coord._features.leadership import Leader, Leadership, Observation, calls_of, encode, on_read, read
-from coord._features.lock import ELECTION, check_delay, default_delay, gate_notice
+from coord._features.elections.leadership import Leader, Leadership, Observation, calls_of, encode, on_read, read
+from coord._features.elections.term import Term
+from coord._features.locks.held_work import working_under
+from coord._features.locks.hold import why_not_held
+from coord._features.locks.lock import ELECTION, check_delay, default_delay, gate_notice
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in

@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coord._consensus.wire.owner_names import shown
+from coord._features.elections.transfers.listing import CandidateRow, ElectionRow, LeaderRow, host_of
 from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.store import JobStore
-from coord._features.transfers.listing import CandidateRow, ElectionRow, LeaderRow, host_of
 from coord._records.election_transfer import (
     REFUSED,
     REPLACED,

@@ -27,7 +27,7 @@ from coord._consensus.security.permissions import ELECTION as ELECTION
 from coord._consensus.security.permissions import UPDATE
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
-from coord._features import blocks, guesses
+from coord._features import guesses
 from coord._features.callables import Decorated, Name
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
@@ -35,8 +35,9 @@ from coord._features.calls.losses import report_loss, report_skip
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
 from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
-from coord._features.held_work import guarded
-from coord._features.hold import (
+from coord._features.locks import blocks
+from coord._features.locks.held_work import guarded
+from coord._features.locks.hold import (
     GIVEN_UP,
     check_granted,
     end_of,
@@ -48,7 +49,7 @@ from coord._features.hold import (
     report_if_lost,
     request_of,
 )
-from coord._features.hold import Hold as Hold
+from coord._features.locks.hold import Hold as Hold
 from coord._features.signatures import Decorator
 from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame

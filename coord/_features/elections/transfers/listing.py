@@ -8,7 +8,7 @@ from typing import TypedDict
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.lock import ELECTION
+from coord._features.locks.lock import ELECTION
 from coord._records.shard_layout import PLANNER
 
 

@@ -1,4 +1,4 @@
-"""The state of one leadership term. `coord._features.candidate` starts and ends terms."""
+"""The state of one leadership term. `coord._features.elections.candidate` starts and ends terms."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from coord._features.leadership import Leadership
+    from coord._features.elections.leadership import Leadership
     from coord._platform.scopes import Scope
 
 

@@ -16,7 +16,7 @@ from typing import Protocol
 from coord._features.calls.caller import Caller, caller_of
 from coord._features.calls.losses import CURRENT_RUN, RunLosses
 from coord._features.calls.steps import Steps, WaitStep
-from coord._features.hold import Hold, is_lost, must_stop, why_not_held
+from coord._features.locks.hold import Hold, is_lost, must_stop, why_not_held
 from coord._platform.clock import clock
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import Waiter

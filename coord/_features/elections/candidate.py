@@ -4,7 +4,8 @@ The candidate follows its request for the election's lock, and starts no thread 
 leadership term ends permanently when the lease expires, even if the session recovers.
 
 The work stops before the lock is released. While a hook or the body of `run` or `lead` is running, the candidate keeps
-the lock and does not campaign for another term. The user-facing calls are in `coord._features.election`.
+the lock and does not campaign for another term. The user-facing calls are in
+`coord._features.elections.election`.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from coord._client.lock_request import GRANTED, WAITING
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import next_moment
-from coord._features.election_term import Term
-from coord._features.held_work import NotStarted, working_under
-from coord._features.hold import lapse, request_of, retire
+from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
+from coord._features.elections.term import Term
+from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.jobs.stacks import stack_of
-from coord._features.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
-from coord._features.lock import ELECTION, lock_delay
-from coord._features.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
+from coord._features.locks.held_work import NotStarted, working_under
+from coord._features.locks.hold import lapse, request_of, retire
+from coord._features.locks.lock import ELECTION, lock_delay
 from coord._features.work import AsyncHook, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs

@@ -1,7 +1,7 @@
 """The objects that an election returns: `Leadership`, `Leader` and `Observation`.
 
-`coord._features.candidate` starts and ends leadership terms, and `coord._features.hold` has the behaviour common to all
-holds.
+`coord._features.elections.candidate` starts and ends leadership terms, and `coord._features.locks.hold` has the
+behaviour common to all holds.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
-from coord._features.hold import Hold
+from coord._features.locks.hold import Hold
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, copy_error

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Any
 
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, item_rows, job_row
 from coord._features.elections.local_leader import LocalHost, why_not_elected
 from coord._features.jobs.records import timestamp
-from coord._features.problems.find import find_problems, problem_fields, why_outdated
-from coord._member.group_facts import GroupFacts
-from coord._member.member_problems import cannot_commit, why_no_commit
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
 from coord._platform.clock import clock
+from coord._reporting.failure_rows import with_failures
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.member_problems import cannot_commit, why_no_commit
+from coord._reporting.problems import find_problems, problem_fields, why_outdated
 from coord.errors import CoordError, Unavailable
 
 if TYPE_CHECKING:

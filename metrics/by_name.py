@@ -17,7 +17,6 @@ from coord._client import counters as events
 from coord._client.counters import Counters, Event
 from coord._consensus.security.permissions import ELECTION as ELECTION_PREFIX
 from coord._consensus.security.permissions import UPDATE as UPDATE_PREFIX
-from coord._member.vacancies import RETIRED_SECONDS
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._records.job_items import SLOTS_LABEL, set_of
@@ -26,6 +25,7 @@ from coord._records.job_summary import JobSummary
 from coord._records.schedule_summary import ScheduleSummary
 from coord._records.shard_layout import PLANNER
 from coord._records.shard_summary import is_shard_lock
+from coord._reporting.vacancies import RETIRED_SECONDS
 from coord.metrics import names
 from coord.metrics.families import ELECTION, FAMILIES, JOB, LOCK, Key, Sample
 from coord.metrics.names import Subject, Table

@@ -23,8 +23,6 @@ from coord._features.jobs.listing import overview_of, runs_of
 from coord._features.jobs.records import NEWEST
 from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.store import CoordinatorStore
-from coord._member.indexed_state import IndexedState
-from coord._member.jobs import job_summaries
 from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
 from coord._platform.logs import Log
@@ -36,6 +34,8 @@ from coord._records.job_summary import DONE, LOCK, record_path
 from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 from coord._records.set_summary import Overview
 from coord._records.timetable import period_key
+from coord._reporting.indexed_state import IndexedState
+from coord._reporting.job_index import job_summaries
 from coord.errors import ClosedError, CoordError, QueueFull, Unavailable
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, activity_sample, client_sample, member_sample

@@ -11,8 +11,6 @@ import threading
 from contextlib import suppress
 
 from coord._client.loop import Loop
-from coord._client.view import ConfigReader
-from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
@@ -29,6 +27,7 @@ from coord._records.work_failure import (
     decode_failure,
     probation_after,
 )
+from coord._reporting.failure_rows import newest_first
 from coord.errors import Conflict, CoordError, Unavailable
 
 _log = Log("coord.dashboard")
@@ -37,16 +36,6 @@ _log = Log("coord.dashboard")
 _WRITE_SECONDS = 2.0
 #: A process records shard failures that are this close together only once. Must be well below the shortest probation.
 _BURST_SECONDS = 5.0
-
-
-def read_failures(config: ConfigReader) -> dict[Work, WorkFailure]:
-    """Return the valid records, newest first. May block, and raises CoordError."""
-    found = {}
-    for key, record in newest_first(config)[:RECORDS_MAX]:
-        kind, _, name = key.removeprefix(FAILURES).partition("/")
-        if kind in ("election", "shard") and (failure := decode_failure(record)):
-            found[Work("shard" if kind == "shard" else "election", name)] = failure
-    return found
 
 
 def record_failure(
@@ -140,7 +129,3 @@ def _write(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, deadlin
         with suppress(Conflict):  # another worker of the shard set came first
             transaction.commit()
             return
-
-
-def newest_first(config: ConfigReader) -> list[tuple[str, KeyRecord]]:
-    return sorted(config.range(FAILURES)[1], key=lambda row: -row[1].revision)

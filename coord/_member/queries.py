@@ -6,20 +6,13 @@ functions, and only encode them differently. Call them on the loop's thread, unl
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from itertools import islice
 from typing import Protocol
 
-from coord._client.view import LeaderRow, LockFacts, SessionRow
+from coord._client.view import LeaderRow, LockFacts
 from coord._consensus.machine import transaction_rows
-from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.transaction_commands import decision_of
 from coord._consensus.machine.transaction_table import INTENT
-from coord._consensus.security.permissions import ELECTION
-from coord._consensus.wire.owner_names import shown
-from coord._records import shard_layout
-from coord._records.timetable import SERVING
 
 
 class QueriedState(Protocol):
@@ -29,34 +22,6 @@ class QueriedState(Protocol):
     def machine(self) -> Machine: ...
 
     def group_time(self) -> int: ...
-
-
-# ---------------------------------------------------------------------------------------------------------------------
-# Sessions.
-
-
-def sessions(replica: QueriedState, limit: int | None = None) -> list[SessionRow]:
-    """Return the open sessions, or the first `limit` of them."""
-    return [session_row(replica.machine, id) for id in islice(replica.machine.sessions, limit)]
-
-
-def session_row(machine: Machine, id: int) -> SessionRow:
-    session = machine.sessions[id]
-    held = sorted(name for request, name in session.requests.items() if machine.locks.hold(id, request))
-    waiting = len(session.requests) - len(held)
-    serves = served_work(session.requests.values(), session.keys)
-    return SessionRow(id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves)
-
-
-def served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
-    """Return `SessionRow.serves` for a session that has requested `locks` and owns `keys`."""
-    planner = ELECTION + shard_layout.PLANNER
-    elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
-    return [
-        *(["schedules"] if any(key.startswith(SERVING) for key in keys) else []),
-        *(f"election {name}" for name in sorted(elections)),
-        *(f"shards {name}" for name in shard_layout.names(keys)),
-    ]
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -29,13 +29,13 @@ from coord._consensus.wire.peer_codec import CachedDecoder, encode
 from coord._consensus.wire.peer_messages import (
     AnyMessage,
 )
-from coord._member.jobs import JobIndex
 from coord._member.leader_tasks import LeaderTasks
-from coord._member.schedules import ScheduleIndex
 from coord._member.seeds import Seeds
-from coord._member.shards import ShardIndex
-from coord._member.vacancies import Vacancies
 from coord._platform.logs import Log
+from coord._reporting.job_index import JobIndex
+from coord._reporting.schedule_index import ScheduleIndex
+from coord._reporting.shard_index import ShardIndex
+from coord._reporting.vacancies import Vacancies
 from coord.errors import CoordError
 from coord.options import Options
 

@@ -14,12 +14,12 @@ from coord._consensus.wire.peer_messages import HEALTHY, RESPONSIVE
 from coord._member.assessments import Assessment, Assessments, failure_tolerance
 from coord._member.discovery import Discovery
 from coord._member.freshness import Freshness
-from coord._member.group_facts import GroupFacts, LeaderFacts
 from coord._member.joining import Joining
 from coord._member.local_copy import FIRST_COPY_SECONDS
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.refusals import Refusals
 from coord._member.state import ReplicaState
+from coord._reporting.group_facts import GroupFacts, LeaderFacts
 from coord.errors import Unavailable
 
 #: A member whose state is older than this many seconds is lagging or partitioned.

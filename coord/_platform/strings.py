@@ -88,3 +88,7 @@ def printable(text: str) -> str:
 def printable_lines(text: str) -> str:
     """Escape `text` like `printable`, but keep newlines and tabs."""
     return re.sub(r"[^\n\t]+", lambda run: printable(run[0]), text)
+
+
+def first_line(text: str) -> str:
+    return text.strip().partition("\n")[0]

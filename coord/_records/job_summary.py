@@ -18,6 +18,8 @@ LOCK = "once:"
 RUNNING, DONE, FAILED = "running", "done", "failed"
 #: Never stored: the state of a run whose record is RUNNING although its worker no longer holds the job's lock.
 INTERRUPTED = "interrupted"
+#: Never stored: the state of a job that has an active pause, and the outcome of its calls.
+PAUSED = "paused"
 
 #: Percent-encoding can triple the length of a period key. Beyond this length, the config key has `_BASE64` and the
 #: period key in base64 instead. Percent-encoding never produces that character.

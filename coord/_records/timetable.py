@@ -39,6 +39,10 @@ _SEARCH_YEARS = 50
 _PERIOD_SAMPLES = 128
 #: 2026-01-01. An expression without a due time in the `_SEARCH_YEARS` after this is rejected.
 _RECENT = 1_767_225_600
+#: The longest time for which a busy worker postpones a run.
+_WAIT_SECONDS_MAX = 300.0
+#: Deducted from each wait, because a busy process needs all of a short window to start its runs.
+_MARGIN_SECONDS = 1.0
 #: Debian's cron has these, and cronsim does not.
 _ALIASES = {
     "@yearly": "0 0 1 1 *",
@@ -288,3 +292,8 @@ def _find_zone(name: str) -> ZoneInfo | None:
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # the last two: another kind of file, or a directory
         reraise_interrupt(error)
         return None
+
+
+def wait_limit(window: float) -> float:
+    """Return for how many seconds a busy worker may postpone a run that must start within `window` seconds."""
+    return min(max(window / 2 - _MARGIN_SECONDS, 0.0), _WAIT_SECONDS_MAX)

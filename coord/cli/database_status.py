@@ -11,7 +11,7 @@ from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
-from coord._features.problems.find import grant_delay
+from coord._reporting.problems import grant_delay
 from coord.cli.database import listed_groups, no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.status_output import election_lines, problem_lines

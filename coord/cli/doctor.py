@@ -22,8 +22,8 @@ from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
-from coord._features.problems.find import find_problems, problem_fields, status_fields
 from coord._platform.clock import clock, raw_clock
+from coord._reporting.problems import find_problems, problem_fields, status_fields
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.dns_check import check_dns

@@ -8,9 +8,9 @@ import time
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import USAGE, CommandError
 from coord._member.assessments import failure_tolerance
-from coord._member.group_facts import GroupFacts
-from coord._member.member_problems import describe_faults, member_problems
 from coord._platform.clock import clock
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.member_problems import describe_faults, member_problems
 from coord.cli.output import printable, report
 from coord.cli.selection import selected
 

@@ -11,12 +11,13 @@ from typing import Any
 from coord._backends.control.client import Unreachable
 from coord._backends.control.errors import FAILED, CommandError
 from coord._features.dashboard.job_rows import counts_text
-from coord._features.jobs.listing import LATE_SECONDS, JobRuns, overview_of, records_of, runs_of
+from coord._features.jobs.listing import JobRuns, overview_of, records_of, runs_of
 from coord._records.job_state import JobHolder
 from coord._records.job_summary import JobSummary, key_lock
 from coord._records.schedule_summary import ScheduleSummary
 from coord._records.set_summary import Overview, is_part
 from coord._records.timetable import SCHEDULES, period_key
+from coord._reporting.job_status import LATE_SECONDS
 from coord.cli.job_store import ControlStore
 from coord.cli.output import complain, local_time, report, table, zoned_time
 from coord.cli.selection import selected

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from coord._features.problems.find import problems_in
-from coord._member.member_problems import tolerance_text
-from coord._member.problem_kinds import CRITICAL, MEMBER_KINDS, NOTICE
+from coord._reporting.member_problems import tolerance_text
+from coord._reporting.problem_kinds import CRITICAL, MEMBER_KINDS, NOTICE
+from coord._reporting.problems import problems_in
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding
 
 #: Seconds to wait for the jobs to be read.

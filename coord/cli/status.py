@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, USAGE, CommandError
-from coord._features.problems.find import find_problems, problem_fields
 from coord._platform.clock import clock
+from coord._reporting.problems import find_problems, problem_fields
 from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
 from coord.cli.output import RED, Canvas, complain, print_json, printable, style
 from coord.cli.selection import Selection, selected

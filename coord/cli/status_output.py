@@ -8,9 +8,9 @@ from typing import Any
 
 from coord._consensus.wire.peer_messages import HEALTHY
 from coord._features.jobs.records import timestamp
-from coord._features.problems.find import problems_in, status_fields
-from coord._features.problems.work import duration_text
-from coord._member.problem_kinds import NOTICE
+from coord._reporting.problem_kinds import NOTICE
+from coord._reporting.problems import problems_in, status_fields
+from coord._reporting.work_problems import duration_text
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, printable, style, table
 
 _HEADER = ("NAME", "ROLE", "TERM", "ALIVE", "MATCH", "LAG", "APPLIED", "HASH", "ADDRESS", "HEALTH")

@@ -36,12 +36,12 @@ from coord._features.jobs.cleanup import commit_start
 from coord._features.jobs.invocation import count
 from coord._features.jobs.rules import Period, Put, Update
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.problems.find import status_fields
 from coord._features.settings.store import Setting, read_settings, write_settings
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
-from coord._member.group_facts import GroupFacts
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.problems import status_fields
 from coord._version import __version__
 from coord.errors import Compacted, Conflict, Unavailable
 from coord.health import overview_of

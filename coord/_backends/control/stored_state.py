@@ -20,6 +20,7 @@ from coord._features.calls.caller import Caller
 from coord._features.calls.status import Member, Status
 from coord._features.coordinator import Coordinator
 from coord._member import queries
+from coord._reporting.sessions import session_rows
 from coord.options import Options
 
 
@@ -39,7 +40,7 @@ class StoredView:
         return [(name, queries.lock(self, name)) for name in names]
 
     def sessions(self, timeout: float) -> list[SessionRow]:
-        return queries.sessions(self)
+        return session_rows(self.machine)
 
 
 class _StoredCaller(Caller):

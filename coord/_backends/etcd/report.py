@@ -6,7 +6,7 @@ from typing import Any
 
 from coord._backends.etcd import kv
 from coord._backends.etcd.view import EtcdView
-from coord._member.report import lock_report
+from coord._reporting.state_report import lock_report
 
 
 def etcd_report(view: EtcdView, seconds: float) -> dict[str, Any]:

@@ -34,9 +34,9 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
-from coord._member.queries import served_work
-from coord._member.report import LockView
 from coord._platform.threads import copy_error
+from coord._reporting.sessions import served_work
+from coord._reporting.state_report import LockView
 from coord.errors import CoordError, IdentityError, Unavailable
 
 #: Maximum seconds between polls while waiting for etcd to reach a revision.

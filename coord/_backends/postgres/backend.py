@@ -19,7 +19,7 @@ from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.outage import Outage
 from coord._features.calls.status import Status
-from coord._features.problems.monitor import ProblemMonitor
+from coord._reporting.monitor import ProblemMonitor
 from coord.errors import Unsupported
 from coord.health import Health
 

@@ -14,14 +14,13 @@ from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.failure_rows import with_failures
 from coord._features.dashboard.job_reader import JobReader
 from coord._features.jobs.records import timestamp
-from coord._features.problems.find import find_problems, problem_fields, status_fields
-from coord._features.work_failures import read_failures
-from coord._member.indexed_state import IndexedCopy
-from coord._member.jobs import job_holders
-from coord._member.report import state_report
+from coord._reporting.failure_rows import read_failures, with_failures
+from coord._reporting.indexed_state import IndexedCopy
+from coord._reporting.job_index import job_holders
+from coord._reporting.problems import find_problems, problem_fields, status_fields
+from coord._reporting.state_report import state_report
 from coord.errors import Unavailable
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.by_name import MetricsReading

@@ -229,7 +229,7 @@ class QueryRequest:
       incarnation), as this member sees them.
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
     - "report" (): the contents of the status page, as JSON: see `coord._member.report`.
-    - "health" (): `coord._member.group_facts.GroupFacts`, as JSON. Members of 0.5.0 and earlier answer UNSUPPORTED.
+    - "health" (): `coord._reporting.group_facts.GroupFacts`, as JSON. Members of 0.5.0 and earlier answer UNSUPPORTED.
     - "readiness" (): why the member of a `coord.open` host is not ready, or "".
     - "confirm" (): None. With `linearizable`, `QueryResponse.index` includes everything that was committed when it was
       asked.

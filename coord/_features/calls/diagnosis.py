@@ -9,7 +9,7 @@ from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._consensus.wire.client_messages import OK, QueryResponse
-from coord._member.member_problems import why_no_commit
+from coord._reporting.member_problems import why_no_commit
 from coord.errors import CoordError
 
 _QUERY_SECONDS = 2.0

@@ -31,6 +31,7 @@ from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
 from coord._platform.gil import yield_gil
 from coord._platform.logs import Log
 from coord._platform.threads import is_awaited
+from coord._reporting.sessions import session_rows
 from coord.errors import Compacted, CoordError, Unavailable
 
 if TYPE_CHECKING:
@@ -255,7 +256,7 @@ class LocalView(ABC):
     def sessions(self, timeout: float) -> list[SessionRow]:
         loop, deadline = self._loop, self._caller.deadline(self._loop, timeout)
         self._await_data(deadline)
-        rows: list[SessionRow] = loop.call(lambda: queries.sessions(self.copy), deadline - loop.clock())
+        rows: list[SessionRow] = loop.call(lambda: session_rows(self.copy.machine), deadline - loop.clock())
         return rows
 
 

@@ -11,11 +11,11 @@ from coord._consensus.machine import transaction_rows
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
 from coord._features.calls.local_view import LocalView
 from coord._member import queries
-from coord._member.group_facts import GroupFacts
-from coord._member.member_problems import why_no_commit
 from coord._member.membership_requests import MembershipRequest
 from coord._member.replica import Replica, member_of
 from coord._platform.threads import copy_error
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.member_problems import why_no_commit
 from coord.errors import CoordError, IdentityError, MembershipError, OutcomeUnknown, Unavailable
 
 T = TypeVar("T")

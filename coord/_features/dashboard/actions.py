@@ -15,11 +15,12 @@ from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
 from coord._features.jobs import operations, triggers
 from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
-from coord._features.jobs.listing import JobStatus, list_jobs
+from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.lock import ELECTION
 from coord._records.job_summary import TEXT_LENGTH_MAX
+from coord._reporting.job_status import JobStatus
 from coord.errors import CoordError, OutcomeUnknown
 
 #: An action waits this many seconds for the group, and "run" waits as long for the result.

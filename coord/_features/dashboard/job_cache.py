@@ -10,16 +10,16 @@ from functools import cached_property
 
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.dashboard.job_reader import JobReader
-from coord._features.dashboard.job_rows import STATES, job_row, state_of
-from coord._features.jobs.listing import JobStatus
+from coord._features.dashboard.job_rows import STATES, job_row
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.work_failures import read_failures
 from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
 from coord._records.work import Work
 from coord._records.work_failure import WorkFailure
+from coord._reporting.failure_rows import read_failures
+from coord._reporting.job_status import JobStatus, state_of
 from coord.errors import CoordError
 
 _log = Log("coord.dashboard")

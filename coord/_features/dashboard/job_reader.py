@@ -12,12 +12,13 @@ from coord._client.view import ConfigReader
 from coord._consensus.machine.job_selection import RECENT
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.config_writes import Entry, entry_of
-from coord._features.jobs.listing import JobStatus, list_jobs
+from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import RECORDS, RUNNING, timestamp
 from coord._features.jobs.selection import select_records
 from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import Attempt
 from coord._records.job_state import JobHolder, StoredRun, read_run, recent_runs
+from coord._reporting.job_status import JobStatus
 from coord.errors import UnstorableValue
 
 #: The number of attempts that are kept for each job.

@@ -5,27 +5,17 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from coord._features.jobs.listing import JobStatus
-from coord._features.jobs.records import DONE, PAUSED, RUNNING
+from coord._features.jobs.records import PAUSED, RUNNING
+from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.job_items import item_of
 from coord._records.set_summary import COUNTED, TROUBLED_MAX, SetSummary
 from coord._records.timetable import Timetable
+from coord._reporting.job_status import JobStatus, last_error, state_of
 from coord.errors import ConfigurationError
 
 #: The states of a job, worst first.
 STATES = "failing", "unserved", "overdue", PAUSED, RUNNING, "waiting", "scheduled", "idle"
-
-
-def state_of(job: JobStatus) -> str:
-    """Return the state that `coord job ls` shows, or "unserved" for a waiting schedule that has no live worker."""
-    return "unserved" if job.state in ("overdue", "waiting", "scheduled") and not job.workers else job.state
-
-
-def last_error(job: JobStatus) -> str:
-    """Return the first line of the error of the job's last finished attempt, or "" if that attempt succeeded."""
-    last = next((attempt for attempt in job.attempts if attempt.state != RUNNING), None)
-    return "" if last is None or last.state == DONE else first_line(last.error) or "its worker died or lost the lock"
 
 
 def retry_time(job: JobStatus, now: float) -> float | None:
@@ -120,7 +110,3 @@ def next_due(job: JobStatus, now: float) -> float | None:
         with suppress(ConfigurationError):  # this machine may lack the time zone
             return Timetable(job.schedule.when, job.schedule.tz).after(now) or job.schedule.next
     return job.schedule.next
-
-
-def first_line(text: str) -> str:
-    return text.strip().partition("\n")[0]

@@ -9,15 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from coord._features.jobs.plan import Jitter
+from coord._records.timetable import wait_limit
 
 #: The recent runs that the workers of a schedule divide among themselves, and the smallest share of one worker.
 _RUNS_MAX = 50
 _SHARE_MIN = 2
 #: An older run does not count, so that long runs do not delay every other job.
 _RECENT_SECONDS = 60.0
-_WAIT_SECONDS_MAX = 300.0
-#: Deducted from each wait, because a busy process needs all of a short window to start its runs.
-_MARGIN_SECONDS = 1.0
 
 
 def has_room(ages: Iterable[float], workers: int) -> bool:
@@ -34,8 +32,3 @@ def longest_wait(name: str, window: float, retry: float) -> float:
     if retry < window:
         window -= retry  # a failed run must still have time for its first retry
     return Jitter(name, wait_limit(window)).start(0.0, None)
-
-
-def wait_limit(window: float) -> float:
-    """Return an upper bound on `longest_wait` for any job."""
-    return min(max(window / 2 - _MARGIN_SECONDS, 0.0), _WAIT_SECONDS_MAX)

@@ -4,40 +4,34 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 from difflib import get_close_matches
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from coord._consensus.wire.owner_names import shown
 from coord._features.calls.config_writes import Entry
-from coord._features.jobs.crowding import wait_limit
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import Attempt, ordered_attempts
 from coord._records.job_items import ANNOUNCED, SLOTS, item_of, set_of
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, read_pause
 from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
-from coord._records.job_summary import FAILED, INTERRUPTED, JobSummary
+from coord._records.job_summary import INTERRUPTED
 from coord._records.schedule_summary import (
-    ScheduleSummary,
     declared_in,
     read_schedule,
     summarize_schedules,
 )
 from coord._records.set_summary import (
     Overview,
-    SetSummary,
     fold,
     summarize_set,
     summarize_sets,
     without_parts,
 )
 from coord._records.timetable import SCHEDULES, SERVING, serving_owner
+from coord._reporting.job_status import JobStatus, with_states, workers_in
 from coord.errors import CoordError
 
-#: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
-LATE_SECONDS = 5
 #: How often a job's records are read again if a run starts or ends while they are being read.
 _REREADS_MAX = 5
 
@@ -72,24 +66,6 @@ class JobRuns(NamedTuple):
         return {run.summary.key: run.state(self.holder, is_latest=run is latest) for run in runs}
 
 
-@dataclass(slots=True)
-class JobStatus:
-    #: "paused", "running", "failing", "overdue", "scheduled" or "idle": the first that applies.
-    #: A set or an item can also be "waiting", and is failing or overdue even while it is running.
-    state: str = "idle"
-    schedule: ScheduleSummary | None = None
-    #: The result of `job_state`.
-    summary: JobSummary | None = None
-    #: The last pause, which may be over.
-    pause: Pause | None = None
-    #: The live workers that serve the schedule.
-    workers: list[str] = field(default_factory=list)
-    #: The newest first.
-    attempts: list[Attempt] = field(default_factory=list)
-    #: Only for a schedule set. Its attempts belong to its items.
-    set: SetSummary | None = None
-
-
 def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) -> dict[str, JobStatus]:
     """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision.
 
@@ -110,29 +86,6 @@ def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) 
     }
     pauses = without_parts(pauses_of(store, only))  # unlike `overview_of`, this raises if they cannot be read
     return with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
-
-
-def with_states(
-    known: dict[str, JobStatus],
-    pauses: Iterable[Pause],
-    schedules: Iterable[ScheduleSummary],
-    serving: Iterable[tuple[str, object]],
-    now: float,
-    sets: Iterable[SetSummary] = (),
-) -> dict[str, JobStatus]:
-    """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
-    jobs = defaultdict(JobStatus, known)
-    for pause in pauses:
-        jobs[pause.name].pause = pause
-    for schedule in schedules:
-        jobs[schedule.name].schedule = schedule
-    for summary in sets:
-        jobs[summary.name].set = summary
-    workers = _workers_in(serving)
-    for name, job in jobs.items():
-        job.workers = workers.get(name, [])
-        job.state = _state(job, now)
-    return dict(sorted(jobs.items()))
 
 
 def find_job(store: JobStore, name: str, *, whole: bool = False) -> JobStatus:
@@ -248,29 +201,4 @@ def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
 
     Workers of 0.2.0 do not announce their schedules.
     """
-    return _workers_in(item for item in store.items(SERVING) if serving_owner(item[0]) != without)
-
-
-def _workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:
-    workers = defaultdict(list)
-    for path, value in serving:
-        worker = shown(path.removeprefix(SERVING))
-        for definition in declared_in(value):
-            workers[definition.rpartition("/")[0]].append(worker)
-    return dict(workers)
-
-
-def _state(job: JobStatus, now: float) -> str:
-    last = job.summary and job.summary.state
-    if job.pause is not None and job.pause.is_active(now):
-        return PAUSED
-    if job.set is not None:
-        states = (state for state in ("failing", "overdue", RUNNING, "waiting") if job.set.counts[state])
-        return next(states, "scheduled" if job.set.items else "idle")
-    if last in (RUNNING, FAILED, INTERRUPTED):
-        return RUNNING if last == RUNNING else "failing"
-    if job.schedule is None:
-        return "idle"
-    # Live workers postpone a run while they are busy with many others.
-    turn = wait_limit(job.schedule.period or 0.0) if job.workers else 0.0
-    return "overdue" if job.schedule.overdue > LATE_SECONDS + turn else "scheduled"
+    return workers_in(item for item in store.items(SERVING) if serving_owner(item[0]) != without)

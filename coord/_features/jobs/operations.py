@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coord._consensus.wire.version import active
-from coord._features.jobs.listing import JobStatus, Record, entries_of, find_job, records_of
+from coord._features.jobs.listing import Record, entries_of, find_job, records_of
 from coord._features.jobs.recorder import record_cancellation
 from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, RUNNING, check_duration, check_key
 from coord._features.jobs.rules import Failure, Put
@@ -21,6 +21,7 @@ from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, p
 from coord._records.job_state import JobHolder, read_run
 from coord._records.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
 from coord._records.timetable import SCHEDULES
+from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError, CoordError
 
 #: A pause stays on record for this many seconds after its end.

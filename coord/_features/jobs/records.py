@@ -15,14 +15,15 @@ from coord._platform.strings import plain
 from coord._records.job_summary import DONE as DONE
 from coord._records.job_summary import FAILED as FAILED
 from coord._records.job_summary import LOCK as LOCK
+from coord._records.job_summary import PAUSED as PAUSED
 from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import RUNNING as RUNNING
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
 from coord.errors import ConfigurationError
 
-#: The values of `JobRun.outcome`, besides DONE.
-RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW, PAUSED = "ran", "busy", "resting", "given_up", "not_now", "paused"
+#: The values of `JobRun.outcome`, besides DONE and PAUSED.
+RAN, BUSY, RESTING, GIVEN_UP, NOT_NOW = "ran", "busy", "resting", "given_up", "not_now"
 
 #: The defaults of `keep` and `retry`.
 KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0

@@ -21,9 +21,9 @@ from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.selection import select_records
 from coord._features.locks.hold import Hold
-from coord._member.jobs import job_holder
 from coord._platform.logs import Log
 from coord._records.job_state import JobHolder, holders_by_job
+from coord._reporting.job_index import job_holder
 from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 
 _log = Log("coord.jobs")

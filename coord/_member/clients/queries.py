@@ -55,6 +55,7 @@ from coord._member.report import Report
 from coord._member.state import ReplicaState
 from coord._member.status import MemberRow, ReplicaStatus
 from coord._records.job_summary import LOCK as JOB_LOCK
+from coord._reporting.sessions import session_row
 from coord.errors import CoordError
 
 #: A generous estimate of a row's size in a message, excluding its key and value.
@@ -365,7 +366,7 @@ class QueryService:
         rows = []
         room = PAGE_BYTES
         for id in ids[bisect_right(ids, _number(after)) :][:ROWS_MAX]:
-            rows.append(json.dumps(queries.session_row(self._replica.machine, id)))
+            rows.append(json.dumps(session_row(self._replica.machine, id)))
             room -= len(rows[-1])
             if room < 0:
                 break

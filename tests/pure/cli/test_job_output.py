@@ -2,9 +2,9 @@
 
 import pytest
 
-from coord._features.jobs.listing import JobStatus
 from coord._records.job_attempts import attempts_in
 from coord._records.schedule_summary import ScheduleSummary
+from coord._reporting.job_status import JobStatus
 from coord.cli import job_output
 
 

@@ -8,11 +8,11 @@ from coord._client.counters import Counters
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.records import make_row
 from coord._consensus.machine.values import pack
-from coord._member import schedules
-from coord._member.schedules import ScheduleIndex
 from coord._records.job_summary import JobSummary
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
 from coord._records.timetable import period_key
+from coord._reporting import schedule_index as schedules
+from coord._reporting.schedule_index import ScheduleIndex
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import JOB, Sample

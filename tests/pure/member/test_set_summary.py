@@ -4,13 +4,13 @@ import math
 
 import pytest
 
-from coord._features.jobs.listing import with_states
-from coord._features.problems.work import work_problems
 from coord._records.job_items import SLOTS, item_job
 from coord._records.job_pause import Pause
 from coord._records.job_summary import JobSummary
 from coord._records.schedule_summary import StoredSchedule
 from coord._records.set_summary import TROUBLED_MAX, fold, summarize_sets
+from coord._reporting.job_status import with_states
+from coord._reporting.work_problems import work_problems
 
 DUE = 10_000
 A = item_job("s", "a")

@@ -74,7 +74,7 @@ WALL_CLOCK_USERS = {
     "coord/_member/epoch.py": "the epoch of a new group",
     "coord/_backends/backup/new_group.py": "when a restored directory was recovered",
     "coord/_member/metric_values.py": "when things happened, as Prometheus wants to know it",
-    "coord/_member/report.py": "how long a schedule is overdue, shown to people",
+    "coord/_reporting/state_report.py": "how long a schedule is overdue, shown to people",
     "metrics/multiprocess_files.py": "which process wrote last, as prometheus_client compares it, and a file's age",
     "metrics/siblings.py": "the age of a file on this machine",
     "coord/_features/jobs/records.py": "when a job began and ended, shown to people",

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from coord._features.problems import work
+from coord._reporting import work_problems as work
 from mounting.viewer import Viewer, declare_failing_once
 from support.waiting import MAX_WAIT, until
 

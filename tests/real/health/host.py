@@ -10,7 +10,8 @@ from contextlib import suppress
 
 import coord
 from coord._consensus.storage.files import OsFiles
-from coord._features.problems import monitor, work
+from coord._reporting import monitor
+from coord._reporting import work_problems as work
 
 logging.basicConfig(level=logging.WARNING)
 if sys.argv[1] == "short":

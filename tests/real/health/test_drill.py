@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from coord._features.problems import work
+from coord._reporting import work_problems as work
 from health.hosts import NAMES, SECRET, Hosts
 from support.ports import free_port
 from support.slow import slow

@@ -9,7 +9,7 @@ from support.node_group import STEADY
 
 @pytest.mark.parametrize("start", [coord.Node, coord.open])
 def test_a_new_member_reports_a_failing_job(start, tmp_path, monkeypatch):
-    monkeypatch.setattr("coord._member.jobs._DECODED_MAX", 1)
+    monkeypatch.setattr("coord._reporting.job_index._DECODED_MAX", 1)
     settings = {"data_dir": tmp_path, "options": STEADY} | ({"mode": "thread"} if start is coord.open else {})
     with start("a", registry=None, **settings) as here:
         with pytest.raises(ZeroDivisionError):

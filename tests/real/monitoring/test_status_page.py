@@ -13,8 +13,8 @@ import pytest
 
 import coord
 from commits.databases import Database
-from coord._features.problems import work
 from coord._member.report import Report
+from coord._reporting import work_problems as work
 from coord.testing.participants import HookedParticipant
 from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, store_schedule  # noqa: F401
 from processes.harness import Group

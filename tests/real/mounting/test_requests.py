@@ -17,9 +17,10 @@ from coord._features.dashboard import actions, job_reader
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.problems import find, work
 from coord._features.recipes.shards import planner
 from coord._process.coordinators import serving
+from coord._reporting import problems as find
+from coord._reporting import work_problems as work
 from coord.contrib import dashboard
 from coord.metrics import http
 from mounting.viewer import YEARLY, Viewer, declare_failing_once, patient_actions  # noqa: F401

@@ -9,12 +9,12 @@ import coord
 import coord.testing
 from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
-from coord._features.jobs.listing import JobStatus, with_states
-from coord._features.problems import monitor
-from coord._features.problems.find import find_problems
-from coord._member.problem_kinds import KINDS
 from coord._member.replica import member_of
 from coord._records.schedule_summary import ScheduleSummary
+from coord._reporting import monitor
+from coord._reporting.job_status import JobStatus, with_states
+from coord._reporting.problem_kinds import KINDS
+from coord._reporting.problems import find_problems
 from coord.cli import ok_to_stop
 from support.checkout import ROOT
 
@@ -99,7 +99,7 @@ def test_a_partitioned_host_reports_only_its_own_state(site):
 
 
 def test_an_election_without_candidates_is_a_problem_until_it_is_retired(site, monkeypatch):
-    monkeypatch.setattr("coord._member.vacancies.RETIRED_SECONDS", 90)
+    monkeypatch.setattr("coord._reporting.vacancies.RETIRED_SECONDS", 90)
     with site.group["a"].election("poller").lead():
         site.advance(100)
         assert not site.kinds("b")

@@ -9,10 +9,9 @@ import pytest
 import coord
 from coord._features import work_failures
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard.failure_rows import with_failures
-from coord._features.work_failures import read_failures
 from coord._platform import logs
 from coord._records.work_failure import FAILURES
+from coord._reporting.failure_rows import read_failures, with_failures
 from coord.testing import Group
 
 

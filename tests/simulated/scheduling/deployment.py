@@ -12,7 +12,7 @@ from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.timer import TIMER
-from coord._member.jobs import job_summaries
+from coord._reporting.job_index import job_summaries
 from coord.testing import Group
 from support.production import with_follower_commit
 

@@ -12,9 +12,9 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.store import CoordinatorStore
-from coord._member.jobs import job_summaries
 from coord._platform import logs
 from coord._records.job_pause import pause_path
+from coord._reporting.job_index import job_summaries
 from scheduling.deployment import DAY, HOUR, MINUTE, NOON
 from scheduling.test_rules import fail
 

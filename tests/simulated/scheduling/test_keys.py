@@ -7,8 +7,8 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import operations
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
-from coord._member.jobs import job_summaries
 from coord._platform import logs
+from coord._reporting.job_index import job_summaries
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import NOON
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord._features.problems.find import find_problems
-from coord._member.problem_kinds import CRITICAL
+from coord._reporting.problem_kinds import CRITICAL
+from coord._reporting.problems import find_problems
 from coord.testing.random_streams import stream
 from simulation.simulator import GroupSimulation, Stuck
 

@@ -6,10 +6,10 @@ import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from coord._features.jobs.listing import JobStatus
-from coord._features.problems.work import work_problems
-from coord._member.member_problems import member_problems
-from coord._member.problem_kinds import CRITICAL, HOST, KINDS, NOTICE, PROCESS, WARNING, Problem
+from coord._reporting.job_status import JobStatus
+from coord._reporting.member_problems import member_problems
+from coord._reporting.problem_kinds import CRITICAL, HOST, KINDS, NOTICE, PROCESS, WARNING, Problem
+from coord._reporting.work_problems import work_problems
 
 #: A report or a log has at most this many problems.
 LISTED_MAX = 50

@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from coord._client.view import ConfigReader
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
-from coord._features.dashboard.job_rows import first_line
+from coord._consensus.machine.records import KeyRecord
+from coord._platform.strings import first_line
 from coord._records.shard_layout import PLANNER
 from coord._records.work import Work
-from coord._records.work_failure import WorkFailure
+from coord._records.work_failure import (
+    FAILURES,
+    RECORDS_MAX,
+    WorkFailure,
+    decode_failure,
+)
 
 
 def with_failures(
@@ -69,3 +76,17 @@ def _retrying(failure: WorkFailure, election: Mapping[str, Any] | None, now: flo
 
 def _vacant(name: str) -> dict[str, Any]:
     return {"name": name, "permits": 1, "holders": [], "holder_count": 0, "queue": [], "queue_count": 0}
+
+
+def read_failures(config: ConfigReader) -> dict[Work, WorkFailure]:
+    """Return the valid records, newest first. May block, and raises CoordError."""
+    found = {}
+    for key, record in newest_first(config)[:RECORDS_MAX]:
+        kind, _, name = key.removeprefix(FAILURES).partition("/")
+        if kind in ("election", "shard") and (failure := decode_failure(record)):
+            found[Work("shard" if kind == "shard" else "election", name)] = failure
+    return found
+
+
+def newest_first(config: ConfigReader) -> list[tuple[str, KeyRecord]]:
+    return sorted(config.range(FAILURES)[1], key=lambda row: -row[1].revision)

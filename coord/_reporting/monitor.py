@@ -8,17 +8,16 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from coord._client.loop import Loop
-from coord._features.dashboard.failure_rows import with_failures
-from coord._features.jobs.listing import JobStatus, with_states
-from coord._features.problems.find import LISTED_MAX, find_problems, why_outdated
-from coord._features.work_failures import read_failures
-from coord._member.group_facts import GroupFacts
-from coord._member.indexed_state import IndexedState
-from coord._member.jobs import job_summaries
-from coord._member.problem_kinds import GROUP, KINDS, MEMBER_KINDS, NOTICE, Problem
-from coord._member.report import work_report
 from coord._platform.logs import Log
 from coord._records.job_pause import last_pauses
+from coord._reporting.failure_rows import read_failures, with_failures
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.indexed_state import IndexedState
+from coord._reporting.job_index import job_summaries
+from coord._reporting.job_status import JobStatus, with_states
+from coord._reporting.problem_kinds import GROUP, KINDS, MEMBER_KINDS, NOTICE, Problem
+from coord._reporting.problems import LISTED_MAX, find_problems, why_outdated
+from coord._reporting.state_report import work_report
 
 _log = Log("coord.health")
 

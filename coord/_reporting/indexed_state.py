@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Protocol
 
 from coord._consensus.machine.state_machine import Machine
-from coord._member.jobs import JobIndex, JobMember
-from coord._member.schedules import ScheduleIndex
-from coord._member.shards import ShardIndex
-from coord._member.vacancies import Vacancies
 from coord._platform.clock import clock
+from coord._reporting.job_index import JobIndex, JobMember
+from coord._reporting.schedule_index import ScheduleIndex
+from coord._reporting.shard_index import ShardIndex
+from coord._reporting.vacancies import Vacancies
 
 
 class IndexedState(JobMember, Protocol):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
-from coord._member.group_facts import GroupFacts, LeaderFacts
-from coord._member.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem
+from coord._reporting.group_facts import GroupFacts, LeaderFacts
+from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem
 
 _REPLACE = (
     "`coord member replace {name} ADDRESS` on a healthy host, and start it with an empty directory and COORD_JOIN=1"

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from coord._features.dashboard.job_rows import first_line, last_error, state_of
-from coord._features.jobs.listing import LATE_SECONDS, JobStatus
-from coord._features.jobs.records import PAUSED, RUNNING
-from coord._member.problem_kinds import NOTICE, PROCESS, Problem
+from coord._platform.strings import first_line
 from coord._records.job_items import SLOTS, item_of
+from coord._records.job_summary import PAUSED, RUNNING
 from coord._records.set_summary import SetSummary
 from coord._records.shard_layout import PLANNER
+from coord._reporting.job_status import LATE_SECONDS, JobStatus, last_error, state_of
+from coord._reporting.problem_kinds import NOTICE, PROCESS, Problem
 
 #: Waiting for a lock becomes a problem after this many seconds.
 LONG_WAIT_SECONDS = 60.0

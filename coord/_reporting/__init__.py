@@ -1,0 +1,1 @@
+"""Describes a group and finds its problems, for the commands, the dashboard, logs, errors and metrics."""

@@ -1,0 +1,101 @@
+"""Derives the status of each job from its summaries, whichever reader has collected them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from coord._consensus.wire.owner_names import shown
+from coord._platform.strings import first_line
+from coord._records.job_attempts import Attempt
+from coord._records.job_pause import Pause
+from coord._records.job_summary import DONE, FAILED, INTERRUPTED, PAUSED, RUNNING, JobSummary
+from coord._records.schedule_summary import (
+    ScheduleSummary,
+    declared_in,
+)
+from coord._records.set_summary import (
+    SetSummary,
+)
+from coord._records.timetable import SERVING, wait_limit
+
+#: A schedule is shown as overdue only after this many seconds, because every run starts slightly after its due time.
+LATE_SECONDS = 5
+
+
+@dataclass(slots=True)
+class JobStatus:
+    #: "paused", "running", "failing", "overdue", "scheduled" or "idle": the first that applies.
+    #: A set or an item can also be "waiting", and is failing or overdue even while it is running.
+    state: str = "idle"
+    schedule: ScheduleSummary | None = None
+    #: The result of `job_state`.
+    summary: JobSummary | None = None
+    #: The last pause, which may be over.
+    pause: Pause | None = None
+    #: The live workers that serve the schedule.
+    workers: list[str] = field(default_factory=list)
+    #: The newest first.
+    attempts: list[Attempt] = field(default_factory=list)
+    #: Only for a schedule set. Its attempts belong to its items.
+    set: SetSummary | None = None
+
+
+def with_states(
+    known: dict[str, JobStatus],
+    pauses: Iterable[Pause],
+    schedules: Iterable[ScheduleSummary],
+    serving: Iterable[tuple[str, object]],
+    now: float,
+    sets: Iterable[SetSummary] = (),
+) -> dict[str, JobStatus]:
+    """Complete the status of the jobs that have runs, and add the others. `serving` has the items under SERVING."""
+    jobs = defaultdict(JobStatus, known)
+    for pause in pauses:
+        jobs[pause.name].pause = pause
+    for schedule in schedules:
+        jobs[schedule.name].schedule = schedule
+    for summary in sets:
+        jobs[summary.name].set = summary
+    workers = workers_in(serving)
+    for name, job in jobs.items():
+        job.workers = workers.get(name, [])
+        job.state = _state(job, now)
+    return dict(sorted(jobs.items()))
+
+
+def workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:
+    workers = defaultdict(list)
+    for path, value in serving:
+        worker = shown(path.removeprefix(SERVING))
+        for definition in declared_in(value):
+            workers[definition.rpartition("/")[0]].append(worker)
+    return dict(workers)
+
+
+def _state(job: JobStatus, now: float) -> str:
+    last = job.summary and job.summary.state
+    if job.pause is not None and job.pause.is_active(now):
+        return PAUSED
+    if job.set is not None:
+        states = (state for state in ("failing", "overdue", RUNNING, "waiting") if job.set.counts[state])
+        return next(states, "scheduled" if job.set.items else "idle")
+    if last in (RUNNING, FAILED, INTERRUPTED):
+        return RUNNING if last == RUNNING else "failing"
+    if job.schedule is None:
+        return "idle"
+    # Live workers postpone a run while they are busy with many others.
+    turn = wait_limit(job.schedule.period or 0.0) if job.workers else 0.0
+    return "overdue" if job.schedule.overdue > LATE_SECONDS + turn else "scheduled"
+
+
+def state_of(job: JobStatus) -> str:
+    """Return the state that `coord job ls` shows, or "unserved" for a waiting schedule that has no live worker."""
+    return "unserved" if job.state in ("overdue", "waiting", "scheduled") and not job.workers else job.state
+
+
+def last_error(job: JobStatus) -> str:
+    """Return the first line of the error of the job's last finished attempt, or "" if that attempt succeeded."""
+    last = next((attempt for attempt in job.attempts if attempt.state != RUNNING), None)
+    return "" if last is None or last.state == DONE else first_line(last.error) or "its worker died or lost the lock"

@@ -1,0 +1,38 @@
+"""Describes the open sessions of a copy of the state, and the work that each of them serves."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from itertools import islice
+
+from coord._client.view import SessionRow
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.state_machine import Machine
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.owner_names import shown
+from coord._records import shard_layout
+from coord._records.timetable import SERVING
+
+
+def session_rows(machine: Machine, limit: int | None = None) -> list[SessionRow]:
+    """Return the open sessions, or the first `limit` of them."""
+    return [session_row(machine, id) for id in islice(machine.sessions, limit)]
+
+
+def session_row(machine: Machine, id: int) -> SessionRow:
+    session = machine.sessions[id]
+    held = sorted(name for request, name in session.requests.items() if machine.locks.hold(id, request))
+    waiting = len(session.requests) - len(held)
+    serves = served_work(session.requests.values(), session.keys)
+    return SessionRow(id, shown(session.owner), session.ttl / NANOSECONDS, held, waiting, len(session.keys), serves)
+
+
+def served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
+    """Return `SessionRow.serves` for a session that has requested `locks` and owns `keys`."""
+    planner = ELECTION + shard_layout.PLANNER
+    elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
+    return [
+        *(["schedules"] if any(key.startswith(SERVING) for key in keys) else []),
+        *(f"election {name}" for name in sorted(elections)),
+        *(f"shards {name}" for name in shard_layout.names(keys)),
+    ]

@@ -1,0 +1,155 @@
+"""Builds the part of the status report that every backend shares. Its size is bounded, however large the state is."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Collection, Container, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from coord._client.counters import Counters
+from coord._client.view import SessionRow
+from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
+from coord._consensus.security.permissions import ELECTION
+from coord._consensus.wire.owner_names import shown
+from coord._records.job_pause import active_pauses
+from coord._records.job_summary import RUNNING
+from coord._records.shard_summary import ShardSummary, is_shard_lock
+from coord._reporting.indexed_state import IndexedState
+from coord._reporting.job_index import job_summaries
+from coord._reporting.sessions import session_rows
+
+#: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
+ROWS_MAX = 200
+REQUESTS_MAX = 10
+#: Maximum number of locks scanned to find the elections.
+_LOCKS_MAX = 10_000
+
+
+class LockView(NamedTuple):
+    name: str
+    permits: int
+    holders: Collection[HoldRecord]
+    queue: Sequence[Waiting]
+    #: The (session, request) of each holder that caches the lock.
+    cached: Container[tuple[int, int]] = ()
+    timeouts: Timeouts | None = None
+
+    def awaited_since(self) -> float:
+        starts = [one.requested_at for one in self.queue[:REQUESTS_MAX]]
+        return min([*starts, self.timeouts.first_requested_at if self.timeouts else math.inf])
+
+
+def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict[str, Any]:
+    """Return the report's locks and elections. `now` is the cluster time, and `unscanned` counts further locks."""
+    locks = [lock for lock in every if not is_shard_lock(lock.name)]
+    elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
+    plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
+    # The longest waits come first, so that they are never left out.
+    plain.sort(key=LockView.awaited_since)
+    return {
+        "elections": [_lock(lock, now) for lock in elections[:ROWS_MAX]],
+        "election_count": len(elections),
+        "locks": [_lock(lock, now) for lock in plain[:ROWS_MAX]],
+        "lock_count": unscanned + len(plain),
+    }
+
+
+def work_report(copy: IndexedState) -> dict[str, Any]:
+    """Return the part of the report that describes the locks, the elections and the shards."""
+    machine = copy.machine
+    now = copy.group_time()
+    every = machine.locks.records()
+    first = [_view_of(lock) for lock in islice(every, _LOCKS_MAX)]
+    locks = lock_report(first, now, len(every) - len(first))
+    vacant = copy.vacancies.update(election["name"] for election in locks["elections"])
+    shards = sorted(copy.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
+    return {
+        **locks,
+        "vacant_elections": [{"name": name, "vacant": seconds} for name, seconds in vacant.items()],
+        "shards": [_shard_set(one) for one in shards[:ROWS_MAX]],
+        "shard_count": len(shards),
+        "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
+        "moved_to": machine.move.destination,
+    }
+
+
+def _view_of(lock: LockRecord) -> LockView:
+    cached = lock.cache.holds if lock.cache else ()
+    return LockView(lock.name, lock.permits, lock.holders.values(), lock.queue, cached, lock.timeouts)
+
+
+def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
+    """Return the part of the report that does not depend on how the log is stored. See `Report.build`."""
+    machine = copy.machine
+    overview = copy.schedule_index.overview(job_summaries(copy, time.time()), time.time())
+    # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
+    jobs = sorted(overview.jobs, key=lambda job: (not job.failures, job.state != RUNNING))
+    schedules = sorted(overview.schedules, key=lambda schedule: -schedule.overdue)
+    # The page marks a schedule as paused only if its pause is listed.
+    listed = {one.name for one in schedules[:ROWS_MAX]}
+    pauses = sorted(active_pauses(overview.pauses, time.time()).values(), key=lambda pause: pause.name not in listed)
+    return {
+        "applied_index": machine.applied_index,
+        "turns": counters.iterations,
+        "lag_bounds": counters.loop_lag.bounds,
+        "lag_counts": list(counters.loop_lag.buckets),
+        "jobs": [job._asdict() for job in jobs[:ROWS_MAX]],
+        "job_count": len(jobs),
+        "schedules": [schedule._asdict() for schedule in schedules[:ROWS_MAX]],
+        "schedule_count": len(schedules),
+        "pauses": [pause.as_json() for pause in pauses[:ROWS_MAX]],
+        "pause_count": len(pauses),
+        **work_report(copy),
+        "sessions": [_session(session) for session in session_rows(machine, ROWS_MAX)],
+        "session_count": len(machine.sessions),
+        "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(ROWS_MAX)],
+        "key_count": len(machine.store),
+        "revision": machine.store.revision,
+    }
+
+
+def _shard_set(summary: ShardSummary) -> dict[str, Any]:
+    owners = [{"name": name, "items": items} for name, items in islice(summary.owners.items(), REQUESTS_MAX)]
+    return {**summary._asdict(), "owners": owners, "owner_count": len(summary.owners)}
+
+
+def _session(session: SessionRow) -> dict[str, Any]:
+    requests, serves = len(session.locks) + session.waiting, session.serves[:REQUESTS_MAX]
+    return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
+
+
+def _lock(lock: LockView, now: int) -> dict[str, Any]:
+    """Return the row for a lock. `now` is the cluster time."""
+    return {
+        "name": lock.name.removeprefix(ELECTION),
+        "permits": lock.permits,
+        "holders": [
+            {
+                "owner": shown(hold.owner),
+                "token": hold.token,
+                # JavaScript rounds numbers above 2**53.
+                "token_text": str(hold.token),
+                "held": max(0, now - hold.granted_at) / NANOSECONDS,
+                **({"cached": True} if (hold.session, hold.request) in lock.cached else {}),
+            }
+            for hold in islice(lock.holders, REQUESTS_MAX)
+        ],
+        "holder_count": len(lock.holders),
+        "queue": [
+            {"owner": shown(waiting.owner), "waited": max(0, now - waiting.requested_at) / NANOSECONDS}
+            for waiting in lock.queue[:REQUESTS_MAX]
+        ],
+        "queue_count": len(lock.queue),
+        **({"timeouts": _timeouts(lock.timeouts, now)} if lock.timeouts else {}),
+    }
+
+
+def _timeouts(timeouts: Timeouts, now: int) -> dict[str, float]:
+    return {
+        "count": timeouts.requests,
+        "first": (now - timeouts.first_requested_at) / NANOSECONDS,
+        "last": max(0, now - timeouts.last_given_up_at) / NANOSECONDS,
+    }

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from coord._consensus.raft.roles import LEADER
@@ -20,10 +21,11 @@ from coord._features.jobs.records import timestamp
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
 from coord._platform.clock import clock
+from coord._reporting.facts import BackendName, facts_in, report_fields
 from coord._reporting.failure_rows import with_failures
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
-from coord._reporting.problems import find_problems, problem_fields, why_outdated
+from coord._reporting.problem_fields import problem_fields
 from coord.errors import CoordError, Unavailable
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ class Health(ABC):
     Each check returns within about a second. The result is "" on success, and otherwise the reason for the failure.
     """
 
-    _backend = "members"
+    _backend: BackendName = "members"
 
     def __init__(self, caller: Caller, group: str, host: Callable[[], LocalHost] = LocalHost) -> None:
         self._caller = caller
@@ -99,11 +101,12 @@ class Health(ABC):
     def _overview(self, seconds: float, *, tracebacks: bool = False) -> dict[str, Any]:
         """Return the report with its problems. Waits up to `seconds` for the jobs."""
         report, listing, problem = self._with_jobs(seconds)
-        jobs = listing.jobs if listing else {}
+        facts = replace(facts_in(report), stale=problem, unserved=self._caller.serving.unserved)
         if listing is not None:
+            facts = replace(facts, jobs=listing.jobs)
             # An outdated listing must not look like a recovery, so its own time applies.
-            report = with_failures(report, listing.failures, listing.now, tracebacks=tracebacks)
-        return report | problem_fields(find_problems(report, jobs, self._caller.serving.unserved, problem))
+            facts = with_failures(facts, listing.failures, listing.now, tracebacks=tracebacks)
+        return report | report_fields(facts) | problem_fields(facts)
 
     def _jobs_report(self) -> str:
         """Return the content of `jobs.json`."""
@@ -132,7 +135,7 @@ class Health(ABC):
             listing, failure = cache.get(self._caller, max(0.0, deadline - clock()))
         except Unavailable as error:
             listing, failure = cache.listing, str(error)
-        return report, listing, why_outdated(report) or failure
+        return report, listing, facts_in(report).why_outdated or failure
 
     def _cached_report(self) -> dict[str, Any]:
         problem, now = "", clock()

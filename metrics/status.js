@@ -151,7 +151,7 @@ function problemRow(problem) {
     h("p", {}, h(href ? "a" : "b", {href}, name), " ", text, remedy && h("small", {}, withCode(remedy))));
 }
 
-function problemsSection({problems = [], problem_count: count = problems.length, health}) {
+function problemsSection({problems = [], problem_count: count = problems.length, unchecked = [], health}) {
   const tolerance = health?.assessment?.tolerance;
   const shown = problems.slice(0, limit("problems"));
   const tone = count ? (problems.some(problem => problemTone(problem) === "bad") ? "bad" : "warn") : view.stale ? "dim" : "good";
@@ -160,6 +160,7 @@ function problemsSection({problems = [], problem_count: count = problems.length,
     h("h2", {id: "problems-title", "aria-live": "polite"}, title),
     h("ul", {}, shown.map(problemRow)),
     !count && !view.stale && tolerance > 0 && note(`All members are healthy. The group tolerates ${plural(tolerance, "failure")}.`),
+    unchecked.length > 0 && note(`not checked: ${unchecked.map(part => part.what).join(", ")}`),
     showMore("problems", shown.length, problems.length, count),
     shown.length === problems.length && count > shown.length && note(`${number(count - shown.length)} more are not listed.`));
 }

@@ -14,3 +14,9 @@ class Work:
     kind: Literal["schedule", "election", "shard"]
     #: The name of the schedule, the election or the shard set.
     name: str
+
+
+def description_of(work: Work) -> str:
+    """Return a description for messages, such as "election 'leader'"."""
+    noun = "shards" if work.kind == "shard" else work.kind
+    return f"{noun} {work.name!r}"

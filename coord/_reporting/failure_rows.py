@@ -1,9 +1,9 @@
-"""Adds the failures of leader hooks and shard functions to a report, and decides which of them are still failing."""
+"""Adds the failures of leader hooks and shard functions to the facts, and decides which are still failing."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from dataclasses import replace
 
 from coord._client.view import ConfigReader
 from coord._consensus.machine.cluster_clock import NANOSECONDS
@@ -18,17 +18,17 @@ from coord._records.work_failure import (
     WorkFailure,
     decode_failure,
 )
+from coord._reporting.facts import Facts
+from coord._reporting.rows import FailureRow, LockRow, RetryRow, Rows
 
 
-def with_failures(
-    report: Mapping[str, Any], failures: Mapping[Work, WorkFailure], now: float, *, tracebacks: bool = False
-) -> dict[str, Any]:
-    """Return `report` with the list `failures`, and with the failed elections that currently have no candidate."""
-    elections = {election["name"]: election for election in report.get("elections", ())}
-    unlisted = report.get("election_count", len(elections)) - len(elections)
-    rows: list[dict[str, Any]] = []
-    sessions = report.get("sessions", ())
-    live = {session["owner"] for session in sessions} if len(sessions) == report.get("session_count") else None
+def with_failures(facts: Facts, failures: Mapping[Work, WorkFailure], now: float, *, tracebacks: bool = False) -> Facts:
+    """Return `facts` with the failures, and with the failed elections that currently have no candidate."""
+    if facts.elections is None:
+        return facts
+    elections = {election["name"]: election for election in facts.elections.listed}
+    unlisted = facts.elections.unlisted
+    rows: list[FailureRow] = []
     for work, failure in failures.items():
         election = work.name if work.kind == "election" else PLANNER + work.name
         if work.kind == "election":
@@ -48,7 +48,7 @@ def with_failures(
                 "item": failure.item,
                 "by": failure.by,
                 "at": failure.at,
-                "retrying": [one for one in retrying if live is None or one["owner"] in live],
+                "retrying": [one for one in retrying if facts.owners is None or one["owner"] in facts.owners],
                 "failures": failure.failures,
                 "error": failure.error if tracebacks else first_line(failure.error),
                 "traceback": failure.traceback if tracebacks else None,
@@ -57,10 +57,10 @@ def with_failures(
     rows.sort(key=lambda row: (not row["failing"], row["name"]))
     failing = {row["name"] for row in rows if row["failing"] and row["kind"] == "election"}
     listed = [elections[name] for name in sorted(elections, key=lambda name: (name not in failing, name))]
-    return {**report, "failures": rows, "elections": listed, "election_count": len(listed) + unlisted}
+    return replace(facts, failures=rows, elections=Rows(listed, len(listed) + unlisted))
 
 
-def _is_election_failing(failure: WorkFailure, election: Mapping[str, Any] | None, now: float) -> bool:
+def _is_election_failing(failure: WorkFailure, election: LockRow | None, now: float) -> bool:
     if election and election["holders"]:
         # The failed term keeps the lock until its cleanup ends, and no work runs meanwhile.
         return now < failure.recovers_at or any(str(hold["token"]) == failure.token for hold in election["holders"])
@@ -68,13 +68,13 @@ def _is_election_failing(failure: WorkFailure, election: Mapping[str, Any] | Non
     return now < failure.recovers_at + LOCK_DELAY_MAX / NANOSECONDS
 
 
-def _retrying(failure: WorkFailure, election: Mapping[str, Any] | None, now: float) -> list[dict[str, Any]]:
+def _retrying(failure: WorkFailure, election: LockRow | None, now: float) -> list[RetryRow]:
     """Return the candidates that `election` omits during their retry delay."""
     listed = {request["owner"] for request in election["holders"] + election["queue"]} if election else set()
     return [{"owner": owner, "at": at} for owner, at in failure.retries.items() if now < at and owner not in listed]
 
 
-def _vacant(name: str) -> dict[str, Any]:
+def _vacant(name: str) -> LockRow:
     return {"name": name, "permits": 1, "holders": [], "holder_count": 0, "queue": [], "queue_count": 0}
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
-from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem
+from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem, Subject
 
 _REPLACE = (
     "`coord member replace {name} ADDRESS` on a healthy host, and start it with an empty directory and COORD_JOIN=1"
@@ -59,7 +59,7 @@ def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
     else:
         text = f"Leader {facts['leader']} has not reported on the members, so their health is unknown here."
         remedy = "Run `coord status` on the leader's host. If it runs coord 0.5.0 or earlier, finish the upgrade."
-        yield Problem("unknown", group, text, remedy, NOTICE, HOST)
+        yield Problem("unknown", Subject("group", group), text, remedy, NOTICE, HOST)
     if facts["has_disk_fault"]:
         yield _of_member(facts["member"], DISK, facts)._replace(scope=HOST)
 
@@ -92,7 +92,11 @@ def _reported_by_leader(group: str, assessment: LeaderFacts, facts: GroupFacts) 
     if tolerance < 0:
         text = f"The group cannot commit, because too few voters are healthy. {describe_faults(assessment)}"
         yield Problem(
-            "quorum", group, text.strip(), "Writes resume once a majority is healthy. Repair these members.", CRITICAL
+            "quorum",
+            Subject("group", group),
+            text.strip(),
+            "Writes resume once a majority is healthy. Repair these members.",
+            CRITICAL,
         )
     for name, condition in assessment["conditions"].items():
         # A member that cannot store a new term does not respond at all, and only that member knows why.
@@ -112,7 +116,7 @@ def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
     if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
         remedy = "The group replaces it automatically. Check that enough replicas are running."
     severity = NOTICE if condition == BEHIND else WARNING
-    return Problem(kind, name, _fault(name, condition), remedy.format(name=name), severity)
+    return Problem(kind, Subject("member", name), _fault(name, condition), remedy.format(name=name), severity)
 
 
 def _without_leader(group: str, facts: GroupFacts) -> Problem:
@@ -120,10 +124,12 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
     if facts["refusal"]:
         text = f"Member {name!r} is {facts['refusal']}."
         remedy = _of_member(name, WRONG_DATA, facts).remedy
-        return Problem("refused", name, text, remedy, CRITICAL, HOST)
+        return Problem("refused", Subject("member", name), text, remedy, CRITICAL, HOST)
     if facts["key_failure"]:
         text = f"Member {name!r} has no known leader, because its handshakes fail; {facts['key_failure']}."
-        return Problem("refused", name, text, _of_member(name, WRONG_KEY, facts).remedy, CRITICAL, HOST)
+        return Problem(
+            "refused", Subject("member", name), text, _of_member(name, WRONG_KEY, facts).remedy, CRITICAL, HOST
+        )
     if not facts["has_joined"]:
         remedy = "For a new group, start the other members with the same settings, and check the network."
     elif facts["lacks_majority"]:
@@ -131,4 +137,4 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
     else:
         remedy = "If this lasts, run `coord status` on each host."
     text = f"Member {name!r} has no known leader; {facts['why_no_leader']}."
-    return Problem("quorum", group, text, remedy, CRITICAL, HOST)
+    return Problem("quorum", Subject("group", group), text, remedy, CRITICAL, HOST)

@@ -5,19 +5,20 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any
+from dataclasses import replace
 
 from coord._client.loop import Loop
 from coord._platform.logs import Log
 from coord._records.job_pause import last_pauses
+from coord._reporting.facts import BackendName, Facts
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
 from coord._reporting.job_status import JobStatus, with_states
-from coord._reporting.problem_kinds import GROUP, KINDS, MEMBER_KINDS, NOTICE, Problem
-from coord._reporting.problems import LISTED_MAX, find_problems, why_outdated
-from coord._reporting.state_report import work_report
+from coord._reporting.problem_kinds import GROUP, KINDS, LISTED_MAX, MEMBER_KINDS, NOTICE, Problem, Subject
+from coord._reporting.problems import find_problems
+from coord._reporting.state_report import work_facts
 
 _log = Log("coord.health")
 
@@ -34,21 +35,28 @@ class ProblemLog:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        #: By kind and name.
-        self._since: dict[tuple[str, str], float] = {}
-        self._logged: dict[tuple[str, str], Problem] = {}
+        #: By kind and subject.
+        self._since: dict[tuple[str, Subject], float] = {}
+        self._logged: dict[tuple[str, Subject], Problem] = {}
 
     def update(self, problems: Sequence[Problem], now: float, *, knows_members: bool = True) -> None:
         """Compare `problems` with the previous list. `knows_members` is false without the leader's assessment."""
-        current = {(problem.kind, problem.name): problem for problem in problems}
+        current = {(problem.kind, problem.subject): problem for problem in problems}
         self._since = {key: self._since.get(key, now) for key in current}
-        troubled = {problem.name for problem in problems if _is_from_leader(problem)}
+        troubled = {problem.subject for problem in problems if _is_from_leader(problem)}
         for key, problem in list(self._logged.items()):
             # A member's problem has not cleared if it is merely unknown here, or has turned into another one.
-            may_persist = _is_from_leader(problem) and (not knows_members or problem.name in troubled)
+            may_persist = _is_from_leader(problem) and (not knows_members or problem.subject in troubled)
             if key not in current and not may_persist:
                 del self._logged[key]
-                _log.log(_level(problem), "%s: problem cleared: %s: %s.", self._name, *key, kind=problem.kind)
+                _log.log(
+                    _level(problem),
+                    "%s: problem cleared: %s: %s.",
+                    self._name,
+                    problem.kind,
+                    problem.name,
+                    kind=problem.kind,
+                )
         for key, problem in current.items():
             has_room = len(self._logged) < LISTED_MAX
             if key not in self._logged and has_room and now - self._since[key] >= LASTING_SECONDS:
@@ -72,6 +80,7 @@ class ProblemMonitor:
         self._group = group
         self._copy = copy
         self._facts = facts
+        self._backend: BackendName = "postgresql" if facts is None else "members"
         self._is_reporter = is_reporter
         self._group_log = ProblemLog(loop.name)
         self._work_log = ProblemLog(loop.name)
@@ -85,21 +94,19 @@ class ProblemMonitor:
         now = loop.clock()
         if loop.engine.own.leaving or loop.engine.failure is not None:
             return
-        report: dict[str, Any] = {"group": self._group}
-        if self._facts is not None:
-            report["health"] = self._facts()
-        elif not loop.engine.can_send:
-            report["problem"] = "This process cannot use the database."
+        members = None if self._facts is None else self._facts()
+        unreachable = "This process cannot use the database." if members is None and not loop.engine.can_send else ""
+        facts = Facts(group=self._group, backend=self._backend, members=members, unreachable=unreachable)
         # In an outdated copy, every schedule seems overdue.
-        if now >= self._work_due and loop.engine.can_send and not why_outdated(report):
+        if now >= self._work_due and loop.engine.can_send and not facts.why_outdated:
             self._check_work(now)
-        of_group = find_problems(report, {})
+        of_group = find_problems(facts)
         if (problems := of_group + self._of_work) != self._problems:
             self._problems = problems
             self._count()
         # Every process already logs an outage of its database.
-        if self._facts is not None:
-            self._group_log.update(of_group, now, knows_members=report["health"]["assessment"] is not None)
+        if members is not None:
+            self._group_log.update(of_group, now, knows_members=members["assessment"] is not None)
 
     def _count(self) -> None:
         counts = Counter(problem.kind for problem in self._problems)
@@ -120,8 +127,8 @@ class ProblemMonitor:
     def _find_work_problems(self) -> list[Problem]:
         copy = self._copy
         now = self._loop.wall_clock()
-        report = with_failures({"group": self._group, **work_report(copy)}, read_failures(copy.machine.store), now)
-        return find_problems(report, _indexed_jobs(copy, now))
+        facts = replace(work_facts(copy), group=self._group, backend=self._backend, jobs=_indexed_jobs(copy, now))
+        return find_problems(with_failures(facts, read_failures(copy.machine.store), now))
 
 
 def _indexed_jobs(copy: IndexedState, now: float) -> dict[str, JobStatus]:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
+
+#: A report or a log has at most this many problems.
+LISTED_MAX = 50
 
 #: Scopes: whose state a problem describes.
 PROCESS = "process"
@@ -34,10 +38,23 @@ KINDS = (
 )
 
 
+#: The JSON has only a problem's name, so a problem that was read from it has an "unknown" subject.
+SubjectKind = Literal["group", "member", "job", "election", "shards", "lock", "unknown"]
+
+
+@dataclass(frozen=True)
+class Subject:
+    """The thing that has a problem. A job and an election of the same name are different subjects."""
+
+    kind: SubjectKind
+    name: str
+    #: The text that is shown in place of the name, if any.
+    label: str = field(default="", compare=False)
+
+
 class Problem(NamedTuple):
     kind: str
-    #: The group, member, job, election or lock that has the problem.
-    name: str
+    subject: Subject
     #: One or more sentences that describe the state.
     text: str
     #: One or more sentences.
@@ -47,6 +64,11 @@ class Problem(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.kind}: {self.name}: {self.advice}"
+
+    @property
+    def name(self) -> str:
+        """The subject, as the JSON and the log show it."""
+        return self.subject.label or self.subject.name
 
     @property
     def advice(self) -> str:

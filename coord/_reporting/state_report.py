@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Container, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -17,8 +18,10 @@ from coord._consensus.wire.owner_names import shown
 from coord._records.job_pause import active_pauses
 from coord._records.job_summary import RUNNING
 from coord._records.shard_summary import ShardSummary, is_shard_lock
+from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
+from coord._reporting.rows import HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow
 from coord._reporting.sessions import session_rows
 
 #: Maximum rows of each kind, and maximum holders and waiters shown for one lock.
@@ -42,38 +45,37 @@ class LockView(NamedTuple):
         return min([*starts, self.timeouts.first_requested_at if self.timeouts else math.inf])
 
 
-def lock_report(every: Sequence[LockView], now: int, unscanned: int = 0) -> dict[str, Any]:
-    """Return the report's locks and elections. `now` is the cluster time, and `unscanned` counts further locks."""
+def lock_facts(every: Sequence[LockView], now: int, unscanned: int = 0) -> Facts:
+    """Return the facts about locks and elections. `now` is the cluster time, and `unscanned` counts further locks."""
     locks = [lock for lock in every if not is_shard_lock(lock.name)]
     elections = [lock for lock in locks if lock.name.startswith(ELECTION)]
     plain = [lock for lock in locks if not lock.name.startswith(ELECTION)]
     # The longest waits come first, so that they are never left out.
     plain.sort(key=LockView.awaited_since)
-    return {
-        "elections": [_lock(lock, now) for lock in elections[:ROWS_MAX]],
-        "election_count": len(elections),
-        "locks": [_lock(lock, now) for lock in plain[:ROWS_MAX]],
-        "lock_count": unscanned + len(plain),
-    }
+    return Facts(
+        elections=Rows([_lock(lock, now) for lock in elections[:ROWS_MAX]], len(elections)),
+        locks=Rows([_lock(lock, now) for lock in plain[:ROWS_MAX]], unscanned + len(plain)),
+    )
 
 
-def work_report(copy: IndexedState) -> dict[str, Any]:
-    """Return the part of the report that describes the locks, the elections and the shards."""
+def work_facts(copy: IndexedState) -> Facts:
+    """Return the facts about the locks, the elections and the shards in a copy of the state."""
     machine = copy.machine
     now = copy.group_time()
     every = machine.locks.records()
     first = [_view_of(lock) for lock in islice(every, _LOCKS_MAX)]
-    locks = lock_report(first, now, len(every) - len(first))
-    vacant = copy.vacancies.update(election["name"] for election in locks["elections"])
+    facts = lock_facts(first, now, len(every) - len(first))
+    assert facts.elections is not None
+    vacant = copy.vacancies.update(election["name"] for election in facts.elections.listed)
     shards = sorted(copy.shard_index.summaries(), key=lambda one: (not one.unowned, one.name))
-    return {
-        **locks,
-        "vacant_elections": [{"name": name, "vacant": seconds} for name, seconds in vacant.items()],
-        "shards": [_shard_set(one) for one in shards[:ROWS_MAX]],
-        "shard_count": len(shards),
-        "grants_delayed_s": machine.locks.gate.remaining(now) / NANOSECONDS,
-        "moved_to": machine.move.destination,
-    }
+    return replace(
+        facts,
+        counts_timeouts=True,
+        vacancies=[{"name": name, "vacant": seconds} for name, seconds in vacant.items()],
+        shards=Rows([_shard_set(one) for one in shards[:ROWS_MAX]], len(shards)),
+        grant_delay=machine.locks.gate.remaining(now) / NANOSECONDS,
+        moved_to=machine.move.destination or "",
+    )
 
 
 def _view_of(lock: LockRecord) -> LockView:
@@ -102,7 +104,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "schedule_count": len(schedules),
         "pauses": [pause.as_json() for pause in pauses[:ROWS_MAX]],
         "pause_count": len(pauses),
-        **work_report(copy),
+        **report_fields(work_facts(copy)),
         "sessions": [_session(session) for session in session_rows(machine, ROWS_MAX)],
         "session_count": len(machine.sessions),
         "keys": [{"key": key, "revision": row[1]} for key, row in machine.store.first(ROWS_MAX)],
@@ -111,9 +113,16 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     }
 
 
-def _shard_set(summary: ShardSummary) -> dict[str, Any]:
-    owners = [{"name": name, "items": items} for name, items in islice(summary.owners.items(), REQUESTS_MAX)]
-    return {**summary._asdict(), "owners": owners, "owner_count": len(summary.owners)}
+def _shard_set(summary: ShardSummary) -> ShardSetRow:
+    return {
+        "name": summary.name,
+        "prefix": summary.prefix,
+        "items": summary.items,
+        "unowned": summary.unowned,
+        "moving": summary.moving,
+        "owners": [{"name": name, "items": items} for name, items in islice(summary.owners.items(), REQUESTS_MAX)],
+        "owner_count": len(summary.owners),
+    }
 
 
 def _session(session: SessionRow) -> dict[str, Any]:
@@ -121,33 +130,33 @@ def _session(session: SessionRow) -> dict[str, Any]:
     return {"owner": session.owner, "ttl": session.ttl, "requests": requests, "keys": session.keys, "serves": serves}
 
 
-def _lock(lock: LockView, now: int) -> dict[str, Any]:
+def _lock(lock: LockView, now: int) -> LockRow:
     """Return the row for a lock. `now` is the cluster time."""
-    return {
+    row: LockRow = {
         "name": lock.name.removeprefix(ELECTION),
         "permits": lock.permits,
-        "holders": [
-            {
-                "owner": shown(hold.owner),
-                "token": hold.token,
-                # JavaScript rounds numbers above 2**53.
-                "token_text": str(hold.token),
-                "held": max(0, now - hold.granted_at) / NANOSECONDS,
-                **({"cached": True} if (hold.session, hold.request) in lock.cached else {}),
-            }
-            for hold in islice(lock.holders, REQUESTS_MAX)
-        ],
+        "holders": [_holder(lock, hold, now) for hold in islice(lock.holders, REQUESTS_MAX)],
         "holder_count": len(lock.holders),
         "queue": [
             {"owner": shown(waiting.owner), "waited": max(0, now - waiting.requested_at) / NANOSECONDS}
             for waiting in lock.queue[:REQUESTS_MAX]
         ],
         "queue_count": len(lock.queue),
-        **({"timeouts": _timeouts(lock.timeouts, now)} if lock.timeouts else {}),
     }
+    if lock.timeouts:
+        row["timeouts"] = _timeouts(lock.timeouts, now)
+    return row
 
 
-def _timeouts(timeouts: Timeouts, now: int) -> dict[str, float]:
+def _holder(lock: LockView, hold: HoldRecord, now: int) -> HolderRow:
+    held = max(0, now - hold.granted_at) / NANOSECONDS
+    row = HolderRow(owner=shown(hold.owner), token=hold.token, token_text=str(hold.token), held=held)
+    if (hold.session, hold.request) in lock.cached:
+        row["cached"] = True
+    return row
+
+
+def _timeouts(timeouts: Timeouts, now: int) -> TimeoutsRow:
     return {
         "count": timeouts.requests,
         "first": (now - timeouts.first_requested_at) / NANOSECONDS,

@@ -14,7 +14,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._reporting.problems import grant_delay
 from coord.cli.database import listed_groups, no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
-from coord.cli.status_output import election_lines, problem_lines
+from coord.cli.status_output import election_lines, problem_lines, unchecked_lines
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
@@ -100,6 +100,7 @@ def lines(summaries: Sequence[Summary]) -> list[str]:
         # A delay that has already started is listed with the problems.
         *(style(notice, YELLOW) for notice in notices(summary) if summary["needs_epoch"]),
         *election_lines(summary),
+        *unchecked_lines(summary),
     ]
 
 

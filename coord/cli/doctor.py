@@ -23,7 +23,8 @@ from coord._backends.store_backend import Role
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
 from coord._platform.clock import clock, raw_clock
-from coord._reporting.problems import find_problems, problem_fields, status_fields
+from coord._reporting.facts import Facts, members_in
+from coord._reporting.problem_fields import problem_fields, status_fields
 from coord.cli import checks, database_checks
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
 from coord.cli.dns_check import check_dns
@@ -130,8 +131,7 @@ def _client_problems(client: Client) -> Iterator[Finding]:
     view = caller_of(client).view
     # The report needs read access to all keys, but the facts about the members need no permission.
     if report["problem"] and isinstance(view, RemoteView) and (facts := view.group_facts(_ANSWER_SECONDS)):
-        report = {"group": client.group, "health": facts}
-        report |= problem_fields(find_problems(report, {}))
+        report = {"health": facts, **problem_fields(Facts(group=client.group, members=facts))}
     # Otherwise, the read that follows decides whether the group is unreachable.
     return iter(()) if report.get("problem") else problem_findings(status_fields(report))
 
@@ -144,10 +144,10 @@ def _member_problems(control: Address, group: str) -> Iterator[Finding]:
                 return iter(())
             if "health" in status.get("operations", ()):
                 return problem_findings(client.call("problems", PROBLEM_SECONDS))
-            report = {**status, "node": status["name"]}
+            facts = Facts(group=status["group"], members=members_in({**status, "node": status["name"]}))
     except CommandError as error:
-        report = {"group": group, "problem": str(error)}
-    return problem_findings(problem_fields(find_problems(report, {})))
+        facts = Facts(group=group, unreachable=str(error))
+    return problem_findings(problem_fields(facts))
 
 
 def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | None]:

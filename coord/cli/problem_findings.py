@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from coord._reporting.member_problems import tolerance_text
+from coord._reporting.problem_fields import problems_in, unchecked_line
 from coord._reporting.problem_kinds import CRITICAL, MEMBER_KINDS, NOTICE
-from coord._reporting.problems import problems_in
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding
 
 #: Seconds to wait for the jobs to be read.
@@ -25,3 +25,6 @@ def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
     if not problems:
         tolerance = status.get("failure_tolerance")
         yield Finding("health", PASSED, "no problems" + (f". {tolerance_text(tolerance)}" if tolerance else ""), _WHY)
+    # This is not a warning, because some backends can never check everything.
+    if line := unchecked_line(status):
+        yield Finding("coverage", PASSED, line, "A problem in these parts would not be listed.")

@@ -17,7 +17,8 @@ from typing import NamedTuple
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import OK, USAGE, CommandError
 from coord._platform.clock import clock
-from coord._reporting.problems import find_problems, problem_fields
+from coord._reporting.facts import Facts
+from coord._reporting.problem_fields import problem_fields
 from coord.cli.flags import REMOTE, add_endpoints, add_node_arguments, seconds
 from coord.cli.output import RED, Canvas, complain, print_json, printable, style
 from coord.cli.selection import Selection, selected
@@ -187,13 +188,15 @@ def _add_problems(pollers: Sequence[_Poller], timeout: float) -> None:
     replies = {each: each.result for each in pollers if isinstance(each.result, dict) and not each.result.get("spare")}
     able = [each for each, reply in replies.items() if "problems" in reply.get("operations", ())]
     if not able:
+        for reply in replies.values():
+            reply["unchecked"] = problem_fields(Facts())["unchecked"]
         return
     best = max(able, key=lambda each: rank(replies[each]))
     try:
         with best.follow() as client:
             found = client.call("problems", timeout)
     except CommandError as error:
-        found = problem_fields(find_problems({"group": replies[best]["group"], "problem": str(error)}, {}))
+        found = problem_fields(Facts(group=replies[best]["group"], unreachable=str(error)))
     for reply in replies.values():
         reply.update(found)
 

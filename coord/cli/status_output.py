@@ -8,8 +8,8 @@ from typing import Any
 
 from coord._consensus.wire.peer_messages import HEALTHY
 from coord._features.jobs.records import timestamp
+from coord._reporting.problem_fields import problems_in, status_fields, unchecked_line
 from coord._reporting.problem_kinds import NOTICE
-from coord._reporting.problems import problems_in, status_fields
 from coord._reporting.work_problems import duration_text
 from coord.cli.output import BOLD, GREEN, RED, YELLOW, printable, style, table
 
@@ -42,6 +42,7 @@ def member_lines(replies: Sequence[Reply]) -> list[str]:
         *table(_HEADER, rows, _NUMBERS, _colour_of),
         *waiting,
         *election_lines(best),
+        *unchecked_lines(best),
     ]
 
 
@@ -117,7 +118,7 @@ def for_json(reply: Reply) -> Reply:
 def etcd_lines(replies: Sequence[Reply]) -> list[str]:
     (reply,) = replies
     headline = printable(f"group {reply['group']}  in etcd  revision {reply['applied_index']}")
-    return [*problem_lines(reply), headline, *election_lines(reply)]
+    return [*problem_lines(reply), headline, *election_lines(reply), *unchecked_lines(reply)]
 
 
 def etcd_json(reply: Reply) -> Reply:
@@ -131,6 +132,11 @@ def problem_lines(status: Mapping[str, Any]) -> list[str]:
     if (unlisted := status.get("problem_count", 0) - len(problems)) > 0:
         lines.append(f"and {unlisted} more; `coord job ls` lists every job")
     return [*lines, ""] if lines else []
+
+
+def unchecked_lines(status: Mapping[str, Any]) -> list[str]:
+    """Return an empty line and the parts that were not checked. They come last, as scripts may read the first line."""
+    return ["", printable(line)] if (line := unchecked_line(status)) else []
 
 
 def election_lines(status: Mapping[str, Any]) -> list[str]:

@@ -41,7 +41,7 @@ from coord._features.transactions.records import TransactionRecords, Transaction
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._reporting.group_facts import GroupFacts
-from coord._reporting.problems import status_fields
+from coord._reporting.problem_fields import status_fields
 from coord._version import __version__
 from coord.errors import Compacted, Conflict, Unavailable
 from coord.health import overview_of

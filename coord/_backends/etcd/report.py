@@ -6,7 +6,8 @@ from typing import Any
 
 from coord._backends.etcd import kv
 from coord._backends.etcd.view import EtcdView
-from coord._reporting.state_report import lock_report
+from coord._reporting.facts import report_fields
+from coord._reporting.state_report import lock_facts
 
 
 def etcd_report(view: EtcdView, seconds: float) -> dict[str, Any]:
@@ -15,7 +16,7 @@ def etcd_report(view: EtcdView, seconds: float) -> dict[str, Any]:
         answer, (now, locks) = view.probe(deadline), view.all_locks(deadline)
     revision = kv.revision_of(answer)
     return {
-        **lock_report(locks, now),
+        **report_fields(lock_facts(locks, now)),
         "role": "client",
         "leader": None,
         "quorum_ok": True,

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
 from coord._backends.metric_readers import WorkerReader, with_state
 from coord._backends.postgres.engine import PostgresEngine
 from coord._backends.postgres.state import TERM
-from coord._client.counters import Counters
 from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
+from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.job_reader import JobReader
 from coord._features.jobs.records import timestamp
+from coord._reporting.facts import report_fields
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord._reporting.indexed_state import IndexedCopy
 from coord._reporting.job_index import job_holders
-from coord._reporting.problems import find_problems, problem_fields, status_fields
-from coord._reporting.state_report import state_report
+from coord._reporting.problem_fields import problem_fields, status_fields
+from coord._reporting.state_report import state_report, work_facts
 from coord.errors import Unavailable
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.by_name import MetricsReading
@@ -37,9 +39,11 @@ def stored_problems(group: str, machine: Machine, idle: float, live: Container[s
     jobs = JobReader().read(machine.store, partial(job_holders, copy))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
-    report = {"group": group, **state_report(copy, Counters())}
-    report = with_failures(report, read_failures(machine.store), timestamp())
-    return status_fields(report | problem_fields(find_problems(report, jobs)))
+    owners = {shown(session.owner) for session in machine.sessions.values()}
+    # Only a running process remembers the elections that have lost their candidates.
+    facts = replace(work_facts(copy), group=group, backend="postgresql", jobs=jobs, owners=owners, vacancies=None)
+    facts = with_failures(facts, read_failures(machine.store), timestamp())
+    return status_fields(report_fields(facts) | problem_fields(facts))
 
 
 class PostgresHealth(Health):

@@ -170,12 +170,12 @@ class Candidate:
     def serving_changed(self) -> None:
         self._run_locked(self._withdraw, self.term if self._is_paused else None, RESIGNED, "")
 
-    def unserved(self) -> list[str]:
+    def unserved(self) -> list[Work]:
         if not self.wanted or not self.is_served:
             return []
         lock = self._caller.view.lock(ELECTION + self.name)
         owners = {each.owner for each in lock.holders} | {each.owner for each in lock.queue}
-        return [] if owners - {self._caller.owner} else [f"election {self.name!r}"]
+        return [] if owners - {self._caller.owner} else [Work("election", self.name)]
 
     def add_elected_hook(self, hook: ElectedHook, *, in_this_term: bool) -> None:
         self.elected_hooks.append(hook)

@@ -44,6 +44,7 @@ from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
 from coord._records.job_items import ANNOUNCED, set_of
 from coord._records.timetable import SERVING, period_key
+from coord._records.work import Work
 from coord.errors import CoordError
 
 _log = Log("coord.jobs")
@@ -156,9 +157,9 @@ class Timer:
     def _stopping(self) -> bool:
         return self._is_closed or self._jobs.stopping or not self._loop.running
 
-    def unserved(self) -> list[str]:
+    def unserved(self) -> list[Work]:
         served = serving_workers(CoordinatorStore(self._caller), without=self._caller.owner)
-        return [f"schedule {name!r}" for name in [*self._ordinary(), *self._feeds] if name not in served]
+        return [Work("schedule", name) for name in [*self._ordinary(), *self._feeds] if name not in served]
 
     def _ordinary(self) -> dict[str, Schedule]:
         return {name: entry.schedule for name, entry in self._entries.copy().items() if not entry.schedule.is_item}

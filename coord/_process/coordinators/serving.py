@@ -17,6 +17,7 @@ from coord._platform import forks, variables
 from coord._platform.logs import Log
 from coord._process import delayed, frameworks, uwsgi
 from coord._process.who_serves import Decision, Evidence, Facts, decide
+from coord._records.work import Work, description_of
 from coord.errors import ConfigurationError, CoordError
 
 _log = Log("coord.host")
@@ -49,8 +50,8 @@ class ServedWork(Protocol):
     def serving_changed(self) -> None:
         """Start or stop the work. Runs on the loop's thread."""
 
-    def unserved(self) -> list[str]:
-        """Return a description of each part of the work that no other process serves. May block."""
+    def unserved(self) -> list[Work]:
+        """Return each part of the work that no other process serves. May block."""
 
 
 class Serving:
@@ -89,7 +90,7 @@ class Serving:
         #: The timer of `expect_start` has been set.
         self.expects_start = False
         #: The work that was last reported as having no server.
-        self.unserved: list[str] = []
+        self.unserved: list[Work] = []
 
     @property
     def active(self) -> bool:
@@ -243,13 +244,13 @@ class Serving:
         """Look for work without a server. Runs on a separate thread, because the queries block."""
         unserved = None
         try:
-            unserved = sorted({part for each in work for part in each.unserved()})
+            unserved = sorted({part for each in work for part in each.unserved()}, key=description_of)
         except CoordError as error:
             _log.debug("%s cannot check whether its background work has a server: %s", loop.name, error)
         finally:
             loop.post(partial(self._checked, loop, unserved))
 
-    def _checked(self, loop: Loop, unserved: list[str] | None) -> None:
+    def _checked(self, loop: Loop, unserved: list[Work] | None) -> None:
         """Act on the result of `_check`, which is None if the check failed."""
         now = loop.clock()
         exemption = self._exemption
@@ -266,7 +267,7 @@ class Serving:
             return
         self._check_at = now
         self._unserved_since = min(self._unserved_since, now)
-        arguments = ", ".join(unserved), loop.name, exemption.reason
+        arguments = ", ".join(map(description_of, unserved)), loop.name, exemption.reason
         delay = _CHILD_SECONDS if exemption.fallback == "child" else UNSERVED_SECONDS
         if exemption.fallback and now >= self._unserved_since + delay:
             _log.warning(
@@ -285,7 +286,7 @@ class Serving:
 
     def _retract(self) -> None:
         if self.unserved and self._work:
-            _log.warning("A process now serves %s.", ", ".join(self.unserved))
+            _log.warning("A process now serves %s.", ", ".join(map(description_of, self.unserved)))
 
     def _is_starting(self, loop: Loop) -> bool:
         """Return whether the application's startup is still in progress, as in the wait for a migration's lock."""
@@ -293,7 +294,7 @@ class Serving:
         is_waiting = len(requests) > requests.held or frameworks.is_loading()
         return self.awaits_request and is_waiting and not self.unserved
 
-    def _set_unserved(self, loop: Loop, unserved: list[str]) -> None:
+    def _set_unserved(self, loop: Loop, unserved: list[Work]) -> None:
         if unserved != self.unserved:
             self.unserved = unserved
             loop.engine.counters.changed()

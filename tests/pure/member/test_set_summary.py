@@ -9,7 +9,9 @@ from coord._records.job_pause import Pause
 from coord._records.job_summary import JobSummary
 from coord._records.schedule_summary import StoredSchedule
 from coord._records.set_summary import TROUBLED_MAX, fold, summarize_sets
+from coord._reporting.facts import Facts
 from coord._reporting.job_status import with_states
+from coord._reporting.rows import Rows
 from coord._reporting.work_problems import work_problems
 
 DUE = 10_000
@@ -26,7 +28,7 @@ def run(name, after, state="running", failures=0):
 
 def problems(sets, now, serving=(("coord/serving/w", ["s/set"]),)):
     jobs = with_states({}, [], fold([], [], [], sets, now).schedules, serving, now, sets.values())
-    return [problem.kind for problem in work_problems({"locks": [{"name": "once:s" + SLOTS}]}, jobs, [])]
+    return [problem.kind for problem in work_problems(Facts(locks=Rows([{"name": "once:s" + SLOTS}], 1), jobs=jobs))]
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from coord._features.recipes.shards import planner
 from coord._process.coordinators import serving
 from coord._reporting import problems as find
 from coord._reporting import work_problems as work
+from coord._reporting.facts import facts_in
 from coord.contrib import dashboard
 from coord.metrics import http
 from mounting.viewer import YEARLY, Viewer, declare_failing_once, patient_actions  # noqa: F401
@@ -191,7 +192,7 @@ def test_a_new_shard_set_is_a_problem_only_if_it_stays_without_owners(here, monk
     report = until(lambda: (found := viewer.get("report.json")).get("shards") and found.get("elections") and found)
     assert report["shards"][0]["unowned"] == 4
     for changes, is_problem in ({}, 0), ({"elections": [], "election_count": 0}, 0), ({"elections": []}, 1):
-        kinds = [problem.kind for problem in find.find_problems(report | changes, {})]
+        kinds = [problem.kind for problem in find.find_problems(facts_in(report | changes))]
         assert kinds.count("unserved") == is_problem, changes
     monkeypatch.setattr(work, "PLANNING_SECONDS", 0.0)
     viewer.await_problems(("unserved", "mail"))

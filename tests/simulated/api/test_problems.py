@@ -12,9 +12,10 @@ from coord._features.calls.caller import caller_of
 from coord._member.replica import member_of
 from coord._records.schedule_summary import ScheduleSummary
 from coord._reporting import monitor
+from coord._reporting.facts import Facts, facts_in
 from coord._reporting.job_status import JobStatus, with_states
 from coord._reporting.problem_kinds import KINDS
-from coord._reporting.problems import find_problems
+from coord._reporting.problems import find_problems, find_unchecked
 from coord.cli import ok_to_stop
 from support.checkout import ROOT
 
@@ -92,7 +93,7 @@ def test_a_partitioned_host_reports_only_its_own_state(site):
     site.advance(15)
     facts = caller_of(site.group["c"]).view.group_facts(1)
     late = JobStatus("overdue", ScheduleSummary("report", 5, "UTC", 1000, 15, 0, 5), workers=["a"])
-    (problem,) = find_problems({"group": "g", "health": facts}, {"report": late})
+    (problem,) = find_problems(Facts(members=facts, jobs={"report": late}))
     assert (problem.kind, problem.scope) == ("quorum", "host")
     assert "may still have a quorum" in problem.remedy
     assert site.kinds("a") == site.kinds("b") == {"member down"}
@@ -181,7 +182,7 @@ def test_ok_to_stop_does_not_count_a_member_that_answered_just_before(site, monk
 def test_a_run_that_may_be_waiting_for_its_turn_is_not_overdue(period, late, kinds):
     schedule = ScheduleSummary("report", period, "UTC", 1000, late, 0, period)
     jobs = with_states({}, [], [schedule], [("coord/serving/worker", ["report/1"])], 1000 + late)
-    assert [problem.kind for problem in find_problems({"group": "g"}, jobs)] == kinds
+    assert [problem.kind for problem in find_problems(Facts(jobs=jobs))] == kinds
 
 
 def test_the_manual_lists_each_kind_once():
@@ -190,6 +191,17 @@ def test_the_manual_lists_each_kind_once():
 
 
 def test_a_host_with_an_outdated_copy_reports_no_missing_candidates():
-    report = {"group": "g", "node": "a", "vacant_elections": [{"name": "leader", "vacant": 100.0}]}
-    assert [problem.kind for problem in find_problems(report, {})] == ["no candidate"]
-    assert [problem.kind for problem in find_problems(report | {"quorum_ok": False}, {})] == ["quorum"]
+    report = {"group": "g", "node": "a", "members": [], "vacant_elections": [{"name": "leader", "vacant": 100.0}]}
+    assert [problem.kind for problem in find_problems(facts_in(report))] == ["no candidate"]
+    assert [problem.kind for problem in find_problems(facts_in(report | {"quorum_ok": False}))] == ["quorum"]
+
+
+def test_missing_facts_are_declared_for_every_kind():
+    unchecked = {kind for part in find_unchecked(Facts()) for kind in part.kinds}
+    assert set(KINDS) - unchecked == {"unreachable", "stale"}  # these two describe the check itself
+
+
+def test_a_job_does_not_hide_an_election_of_the_same_name():
+    late = JobStatus("overdue", ScheduleSummary("mail", 5, "UTC", 1000, 15, 0, 5))
+    facts = Facts(jobs={"mail": late}, unserved=[coord.Work("schedule", "mail"), coord.Work("election", "mail")])
+    assert [problem.name for problem in find_problems(facts)] == ["mail", "election 'mail'"]

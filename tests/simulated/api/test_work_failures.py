@@ -11,6 +11,7 @@ from coord._features import work_failures
 from coord._features.calls.caller import caller_of
 from coord._platform import logs
 from coord._records.work_failure import FAILURES
+from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord.testing import Group
 
@@ -24,8 +25,8 @@ def group():
 def rows(node):
     caller = caller_of(node)
     loop = caller.running_loop()
-    report = with_failures(loop.engine.report.build(), read_failures(caller.config()), loop.wall_clock())
-    return report["failures"]
+    facts = with_failures(facts_in(loop.engine.report.build()), read_failures(caller.config()), loop.wall_clock())
+    return facts.failures
 
 
 def states(node):

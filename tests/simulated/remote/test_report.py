@@ -9,8 +9,8 @@ import pytest
 
 import coord
 from coord._features.calls.caller import caller_of
-from coord._member import report
 from coord._member.replica import member_of
+from coord._reporting import state_report
 from coord.testing import Group
 from coord.transports.base import DOWN, UP, PeerEvent
 
@@ -54,7 +54,7 @@ def test_a_follower_reports_its_connections(group, monkeypatch):
 
 
 def test_failing_jobs_are_listed_even_if_others_ran_later(group, monkeypatch):
-    monkeypatch.setattr(report, "_ROWS_MAX", 2)
+    monkeypatch.setattr(state_report, "ROWS_MAX", 2)
     node = group.leader()
     fail(node, "broken")
     for name in ("older", "newer"):

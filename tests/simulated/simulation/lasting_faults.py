@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL
 from coord._reporting.problems import find_problems
 from coord.testing.random_streams import stream
@@ -14,7 +15,7 @@ _CLEARING_SECONDS = 20
 
 
 def problems_of(process):
-    return find_problems({"group": "simulated", "health": process.replica.status.facts()}, {})
+    return find_problems(Facts(group="simulated", members=process.replica.status.facts()))
 
 
 class LastingFaults(GroupSimulation):

@@ -16,6 +16,7 @@ from coord._features.recipes.shards.planner import Planner
 from coord._platform.logs import Log
 from coord._records import shard_layout as keys
 from coord._records.shard_layout import Item, StoredPlan
+from coord._records.work import Work
 from coord.errors import CoordError
 
 if TYPE_CHECKING:
@@ -66,8 +67,8 @@ class Worker(Reconciler):
     def serving_changed(self) -> None:
         self._advance(self._loop)
 
-    def unserved(self) -> list[str]:
-        return [f"shards {self.settings.name!r}"] if self._is_unserved and not self._closed else []
+    def unserved(self) -> list[Work]:
+        return [Work("shard", self.settings.name)] if self._is_unserved and not self._closed else []
 
     def may_work(self, session: int) -> bool:
         """Return whether a lock that was granted in `session` may be used.

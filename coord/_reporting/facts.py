@@ -1,0 +1,109 @@
+"""The record of facts in which `find_problems` searches, and its conversion from and to the status report's JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple
+
+from coord._records.work import Work
+from coord._reporting.group_facts import GroupFacts
+from coord._reporting.job_status import JobStatus
+from coord._reporting.rows import FailureRow, LockRow, Rows, ShardSetRow, VacancyRow
+
+BackendName = Literal["members", "postgresql", "etcd"]
+
+
+class OldMember(NamedTuple):
+    """The little that a member of 0.5.0 or earlier reports in place of `GroupFacts`."""
+
+    name: str
+    has_leader: bool
+    is_alone: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Facts:
+    """One process's knowledge of its group. None means "not checked", whereas an empty value means "there are none"."""
+
+    group: str = ""
+    backend: BackendName = "members"
+    #: Why this process cannot reach its member or its database, or "". Any other facts are then old.
+    unreachable: str = ""
+    #: Why the facts may be out of date, or "".
+    stale: str = ""
+    members: GroupFacts | OldMember | None = None
+    #: The address to which the group is moving or has moved.
+    moved_to: str | None = None
+    #: Seconds until the group grants locks.
+    grant_delay: float | None = None
+    #: Neither elections nor shards are listed as locks.
+    locks: Rows[LockRow] | None = None
+    #: Whether the source of `locks` records the calls that time out.
+    counts_timeouts: bool = False
+    elections: Rows[LockRow] | None = None
+    vacancies: list[VacancyRow] | None = None
+    shards: Rows[ShardSetRow] | None = None
+    failures: list[FailureRow] | None = None
+    jobs: Mapping[str, JobStatus] | None = None
+    #: The owners of all open sessions.
+    owners: Collection[str] | None = None
+    #: The work that this process declares, and that no process serves.
+    unserved: Sequence[Work] = ()
+
+    @property
+    def why_outdated(self) -> str:
+        """Why the member that supplied the facts may not have the group's current state, or ""."""
+        members = self.members
+        if members is None:
+            return ""
+        if not (members.has_leader if isinstance(members, OldMember) else members["leader"]):
+            return "This host has no contact with a leader."
+        return "This host is behind its leader." if isinstance(members, dict) and members["is_outdated"] else ""
+
+
+def report_fields(facts: Facts) -> dict[str, Any]:
+    """Return the status report's fields about the application's work. Facts that were not checked are omitted."""
+    fields: dict[str, Any] = {}
+    for noun, rows in ("election", facts.elections), ("lock", facts.locks), ("shard", facts.shards):
+        if rows is not None:
+            fields |= {f"{noun}s": rows.listed, f"{noun}_count": rows.total}
+    if facts.moved_to is not None:
+        fields["moved_to"] = facts.moved_to or None  # in the JSON, null means that the group has not moved
+    others = {"vacant_elections": facts.vacancies, "grants_delayed_s": facts.grant_delay, "failures": facts.failures}
+    return fields | {name: value for name, value in others.items() if value is not None}
+
+
+def facts_in(report: Mapping[str, Any]) -> Facts:
+    """Return the facts in a status report of any release and backend. A missing field was not checked."""
+    backend = report.get("backend", "members")
+    sessions = _rows_in(report, "session")
+    return Facts(
+        group=report.get("group", ""),
+        backend=backend,
+        unreachable=report.get("problem", ""),
+        members=members_in(report) if backend == "members" else None,
+        moved_to=(report["moved_to"] or "") if "moved_to" in report else None,
+        grant_delay=report.get("grants_delayed_s"),
+        locks=_rows_in(report, "lock"),
+        counts_timeouts="vacant_elections" in report,  # both need a copy of the state, and 0.6.0 or later
+        elections=_rows_in(report, "election"),
+        vacancies=report.get("vacant_elections"),
+        shards=_rows_in(report, "shard"),
+        owners=None if sessions is None or sessions.unlisted else {row["owner"] for row in sessions.listed},
+    )
+
+
+def members_in(report: Mapping[str, Any]) -> GroupFacts | OldMember | None:
+    """Return the facts about the members in a member's report."""
+    if "health" in report:
+        facts: GroupFacts = report["health"]
+        return facts
+    if "quorum_ok" in report:
+        return OldMember(report["node"], report["quorum_ok"], is_alone=len(report["members"]) <= 1)
+    return None
+
+
+def _rows_in(report: Mapping[str, Any], noun: str) -> Rows[Any] | None:
+    listed = report.get(f"{noun}s")
+    return None if listed is None else Rows(listed, report.get(f"{noun}_count", len(listed)))

@@ -1,0 +1,110 @@
+"""The rows of the status report that problems are found in. Durations are in seconds.
+
+Members send these rows as JSON to clients of other releases, so a new field must be optional.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Generic, TypedDict, TypeVar
+
+Row = TypeVar("Row")
+
+
+@dataclass(frozen=True)
+class Rows(Generic[Row]):
+    """The first rows of a list, and the length of the whole list."""
+
+    listed: list[Row]
+    total: int
+
+    @property
+    def unlisted(self) -> int:
+        return self.total - len(self.listed)
+
+
+class _OptionalHolderFields(TypedDict, total=False):
+    cached: bool
+
+
+class HolderRow(_OptionalHolderFields):
+    owner: str
+    token: int
+    #: JavaScript rounds numbers above 2**53.
+    token_text: str
+    held: float
+
+
+class WaiterRow(TypedDict):
+    owner: str
+    waited: float
+
+
+class TimeoutsRow(TypedDict):
+    """The calls that have timed out since a lock's last grant, and the time since the first and the last of them."""
+
+    count: int
+    first: float
+    last: float
+
+
+class _OptionalLockFields(TypedDict, total=False):
+    timeouts: TimeoutsRow
+
+
+class LockRow(_OptionalLockFields):
+    """A lock or an election."""
+
+    name: str
+    permits: int
+    holders: list[HolderRow]
+    holder_count: int
+    queue: list[WaiterRow]
+    queue_count: int
+
+
+class VacancyRow(TypedDict):
+    """An election without a candidate."""
+
+    name: str
+    vacant: float
+
+
+class OwnerRow(TypedDict):
+    name: str
+    items: int
+
+
+class ShardSetRow(TypedDict):
+    """See `ShardSummary`."""
+
+    name: str
+    prefix: str | None
+    items: int
+    unowned: int
+    moving: int
+    owners: list[OwnerRow]
+    owner_count: int
+
+
+class RetryRow(TypedDict):
+    """A candidate in its retry delay, which ends at the Unix time `at`."""
+
+    owner: str
+    at: float
+
+
+class FailureRow(TypedDict):
+    """See `WorkFailure`. For a shard set, `election` is that of its planner."""
+
+    kind: str
+    name: str
+    election: str
+    failing: bool
+    item: str
+    by: str
+    at: float
+    retrying: list[RetryRow]
+    failures: int
+    error: str
+    traceback: str | None

@@ -14,6 +14,7 @@ from support.checkout import ROOT, TESTS
 #: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
 _INDEPENDENT = (
     "tests/real/campaigns/test_default_stores.py",
+    "tests/real/promises/",
     "tests/real/serving/test_servers.py",
     "tests/real/upgrade/test_rollback.py",
     "tests/simulated/exhaustive/",

@@ -50,8 +50,9 @@ NEWEST = [
 ]
 #: The files that have tests with the marker `oldest`.
 OLDEST = [TESTS / "real/serving/test_servers.py", TESTS / "real/serving/test_start_and_stop.py"]
+ALONE = [TESTS / "real/campaigns", TESTS / "real/promises"]
 #: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
-COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": OLDEST, "alone": [TESTS / "real/campaigns"]}
+COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": OLDEST, "alone": ALONE}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,6 +1,7 @@
 """The ways to protect a coroutine. The worker awaits each function again and again, until it returns True."""
 
 import asyncio
+import threading
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime, timezone
 
@@ -77,12 +78,16 @@ async def leader_with_thread(worker, kind):
     election = worker.aio.election(kind.name)
 
     @election.on_elected
-    async def hook(leadership):
-        work = asyncio.create_task(asyncio.to_thread(worker.work, kind, leadership))
+    async def hook():
+        stop = threading.Event()
+        work = asyncio.create_task(asyncio.to_thread(worker.new_work(kind).run_until, stop.is_set))
         try:
             await asyncio.shield(work)
         finally:
-            await asyncio.wait([work])
+            stop.set()
+            while not work.done():
+                with suppress(asyncio.CancelledError):
+                    await asyncio.wait([work])
 
     election.volunteer()
     return True

@@ -9,6 +9,9 @@ from promises.backends import BACKENDS
 from promises.kinds import KINDS
 from promises.scenario import Scenario, Stalled
 
+# The order of a signal and a successor has a margin of a few seconds, which other tests could use up.
+pytestmark = pytest.mark.alone
+
 GROUPS = ("hosts", "postgres", "etcd")
 #: The partition fails if a signal is late, and the outage fails if an unfinished run counts.
 IN_CI = [("hosts", faults.partition), ("hosts", faults.short_outage)]

@@ -13,6 +13,7 @@ from coord._consensus.machine import commands
 from coord._consensus.paxos.commit_protocol import Resources
 from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import SET, SET_EXPIRING, UNSENT, RegisterCall
+from coord._consensus.paxos.three_phase import VOTED_NO
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import ANY
 from coord._consensus.storage.base import Recovered
@@ -222,12 +223,14 @@ class Registers:
         name = self._member.identity.name
         if self.volatile:
             self.start().commits.vote(
-                id, (), f"member {name!r} voted no: it has no data_dir, so it could forget its vote"
+                id, (), f"member {name!r} {VOTED_NO}: it has no data_dir, so it could forget its vote"
             )
         elif work and self.host is not None:
             self.host.prepare(id, work)
         else:
-            self.start().commits.vote(id, (), f"member {name!r} voted no: no work is registered on it" if work else "")
+            self.start().commits.vote(
+                id, (), f"member {name!r} {VOTED_NO}: no work is registered on it" if work else ""
+            )
 
     def finish_branches(self, id: str, committed: bool) -> None:
         if self.host is not None:

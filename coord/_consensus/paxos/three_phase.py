@@ -17,6 +17,8 @@ from coord._consensus.paxos.synod import EMPTY, ZERO, Ballot, Cell, ballot_of
 FIRST = ballot_of(0, 0, 1)
 #: Phases of a participant. The last two are also the values that are proposed.
 ASKED, YES, NO, COMMIT, ABORT = b"asked", b"yes", b"no", b"committed", b"aborted"
+#: Marks the reason for an abort that a retry does not fix. Members of every release exchange it, so it must not change.
+VOTED_NO = "voted no"
 
 
 class ParticipantState(NamedTuple):

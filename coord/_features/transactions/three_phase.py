@@ -12,7 +12,7 @@ from typing import Any, NoReturn, TypeVar
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.paxos.commit_protocol import RECORDS_MAX
 from coord._consensus.paxos.operations import VALUE_BYTES_MAX
-from coord._consensus.paxos.three_phase import ABORT, COMMIT, YES
+from coord._consensus.paxos.three_phase import ABORT, COMMIT, VOTED_NO, YES
 from coord._durations import in_seconds
 from coord._features.calls.caller import Caller
 from coord._features.register import check_frames
@@ -151,7 +151,7 @@ class ThreePhaseTransaction:
         if self._state == ABORT:
             raise TransactionAborted(
                 reason or "a participant aborted it, for example because it lost contact with the coordinator",
-                "voted no" not in reason,
+                VOTED_NO not in reason,
             )
         if self._state != COMMIT:
             raise TransactionInDoubt(self.id, why="a majority of its participants did not respond")
@@ -209,7 +209,7 @@ class ThreePhaseTransaction:
             for branch in self._branches:
                 branch.participant.tpc_prepare()
         except BaseException:
-            loop.post(partial(commits.vote, self.id, (), "its coordinator voted no"))
+            loop.post(partial(commits.vote, self.id, (), f"its coordinator {VOTED_NO}"))
             raise
         self._state = YES
         loop.post(partial(commits.vote, self.id, tuple(branch.key for branch in self._branches)))

@@ -15,7 +15,7 @@ from typing import Any
 from coord._client.loop import Loop
 from coord._consensus.machine.transaction_table import FORGOTTEN, UNDECIDED
 from coord._consensus.machine.values import decode_value
-from coord._consensus.paxos.three_phase import ABORT, COMMIT
+from coord._consensus.paxos.three_phase import ABORT, COMMIT, VOTED_NO
 from coord._features.transactions.participants.adapt import Mode, adapt
 from coord._features.transactions.participants.base import RECOVERABLE
 from coord._features.transactions.participants.driver_errors import is_transient_for_participant
@@ -126,8 +126,7 @@ class ThreePhaseParticipant:
                 for branch in branches:
                     branch.participant.tpc_prepare()
         except Exception as error:
-            # The transaction coordinator uses this exact wording to decide whether the transaction is retryable.
-            outcome = "failed" if is_retryable(error) else "voted no"
+            outcome = "failed" if is_retryable(error) else VOTED_NO
             return (), without_passwords(f"member {self._loop.name!r} {outcome}: {error!r}")
         return tuple(branch.key for branch in branches), ""
 

@@ -14,8 +14,35 @@ from datetime import timedelta
 from typing import Any
 
 
+class ErrorKind:
+    """Internal: the cases that coord's own code must distinguish, so that no decision depends on a message.
+
+    A kind is not a subclass, because applications would see its name in tracebacks and pickles. Members send these
+    strings to commands of other releases, so they must not change.
+    """
+
+    #: Any ClosedError. The request had no effect.
+    CLOSED = "closed"
+    #: Any Compacted.
+    COMPACTED = "compacted"
+    #: A Conflict because a key is not at the expected revision. A retry with the current revision may succeed.
+    COMPARISON_FAILED = "comparison_failed"
+    #: An OutcomeUnknown because a triggered run has started, but has not ended within the timeout.
+    STILL_RUNNING = "still_running"
+    #: A QuotaExceeded because the group has rejected a value that exceeds its `max_value_bytes`.
+    VALUE_TOO_LARGE = "value_too_large"
+
+
 class CoordError(Exception):
     """The base class. `except coord.CoordError` catches every operational error that this package raises."""
+
+    _coord_kind: str | None = None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The kind is internal, so it stays out of the pickles that applications store.
+        state = {name: value for name, value in vars(self).items() if name != "_coord_kind"}
+        constructor = tuple(super().__reduce__()[:2])
+        return (*constructor, state) if state else constructor
 
 
 class RetryableError(CoordError):
@@ -152,6 +179,8 @@ class QueueFull(RetryableError):
 class Compacted(CheckRequiredError):
     """The requested history has been compacted. Read the current state, then watch from its revision."""
 
+    _coord_kind = ErrorKind.COMPACTED
+
     def __init__(self, *args: object, revision: int = 0) -> None:
         super().__init__(*args)
         #: Changes up to this revision may be missing. 0 if unknown. The exact value depends on the entry point.
@@ -214,6 +243,8 @@ class ClosedError(PermanentError, RuntimeError):
     Calls that were in flight during shutdown report their own outcome. Only a handle from `coord.open` or
     `coord.from_env` can be restarted. Otherwise, create a new one.
     """
+
+    _coord_kind = ErrorKind.CLOSED
 
 
 class Unsupported(PermanentError):
@@ -304,6 +335,17 @@ class HeuristicMixed(CheckRequiredError):
     def __str__(self) -> str:
         names = ", ".join(map(repr, self.participants))
         return f"transaction {self.id} may be partially committed: {self.why}. Check and correct the data of {names}."
+
+
+def with_kind(kind: str | None, error: CoordError) -> CoordError:
+    """Set the `ErrorKind` of an error whose class does not imply it, and return the error. For internal use."""
+    error._coord_kind = kind
+    return error
+
+
+def kind_of(error: CoordError) -> str | None:
+    """Return the `ErrorKind` of `error`, or None if it has none. For internal use."""
+    return error._coord_kind
 
 
 #: The public exception classes, base class first. Those in `GROUPS` and `KINDS` are not included.

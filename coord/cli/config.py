@@ -9,7 +9,6 @@ from typing import Any
 from coord._backends.control.client import LIST_SECONDS, ControlClient, Unreachable
 from coord._backends.control.errors import FAILED, OK, TIMEOUT, USAGE, CommandError
 from coord._consensus.machine.values import encode_value
-from coord._features.calls.config_writes import COMPARISON_FAILED
 from coord._features.settings.json_values import from_json, type_name
 from coord._platform.clock import clock
 from coord._platform.strings import decode
@@ -19,6 +18,7 @@ from coord.cli.output import complain, print_json, print_value, printable, repor
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 from coord.cli.watch_events import watch_events
+from coord.errors import ErrorKind
 
 _PYTHON_CONSTANTS = b"True", b"False", b"None"
 _SPELLING = "In JSON, write true, false or null."
@@ -142,8 +142,7 @@ def _swap(args: argparse.Namespace, client: ControlClient, operation: str, **arg
         try:
             return old, client.call(operation, args.timeout, key=args.key, revision=revision, **arguments)
         except CommandError as error:
-            # A conflict has no exit code of its own.
-            if args.if_revision is not None or not str(error).startswith(COMPARISON_FAILED) or clock() >= deadline:
+            if args.if_revision is not None or error.kind != ErrorKind.COMPARISON_FAILED or clock() >= deadline:
                 raise
 
 

@@ -6,7 +6,6 @@ The storage modules are imported only when needed, so that a command for a runni
 from __future__ import annotations
 
 import os
-import re
 import socket
 import time
 from collections.abc import Iterator
@@ -15,9 +14,10 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient, Unreachable, control_address
 from coord._backends.control.errors import CommandError
-from coord._backends.control.protocol import BadControlFrame
+from coord._backends.control.protocol import TruncatedFrame
 from coord._platform.clock import clock
 from coord._platform.platforms import RESET_MEANS_UNREAD
+from coord.errors import ErrorKind
 
 #: Seconds to wait for the next worker to run the member.
 _TAKEOVER_SECONDS = 10.0
@@ -36,8 +36,6 @@ _READS = frozenset(
 _ATOMIC = frozenset(("put", "delete", "commit", "write_settings", "revoke"))
 #: The remaining operations that change nothing. They can be repeated until their first item has arrived.
 _STREAMS = frozenset(("watch", "snapshot", "move_keys"))
-#: The messages of ClosedError, which has no exit code of its own.
-_STOPPED = re.compile(r"member '[^']*' has been stopped|'[^']*' was stopped before the write was applied")
 
 
 def is_shared(path: str) -> bool:
@@ -71,12 +69,11 @@ def expects_member(path: str, *, awaits_restart: bool = True) -> bool:
 
 def is_member_gone(error: CommandError) -> bool:
     """Return whether a request failed because the member stopped, or because its process died."""
-    return _is_disconnected(error) or bool(_STOPPED.match(str(error)))
+    return _is_disconnected(error) or error.kind == ErrorKind.CLOSED
 
 
 def _is_disconnected(error: CommandError) -> bool:
-    is_truncated = isinstance(error.__cause__, BadControlFrame) and "the connection closed" in str(error)
-    return is_truncated or isinstance(error, Unreachable)
+    return isinstance(error.__cause__, TruncatedFrame) or isinstance(error, Unreachable)
 
 
 def _had_no_effect(operation: str, error: CommandError) -> bool:

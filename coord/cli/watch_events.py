@@ -11,11 +11,10 @@ from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, TIMEOUT, CommandError
 from coord._platform.clock import clock
 from coord.cli.takeover import MemberConnection, is_shared
+from coord.errors import ErrorKind
 
 Event = dict[str, Any]
 
-#: Part of every message of Compacted, which has no exit code of its own.
-_COMPACTED = "then watch from its revision"
 #: Seconds to wait for the next worker, which may first have to import a large application.
 _RESUME_SECONDS = 30.0
 
@@ -57,7 +56,7 @@ class _ResumingWatch:
                 yield from filter(self._advance, source)
                 return
             except CommandError as error:
-                if self._from_revision is None and _COMPACTED in str(error):
+                if self._from_revision is None and error.kind == ErrorKind.COMPACTED:
                     source = self._resume_from_state()
                 else:
                     self._client.reconnect(error, min(self._deadline, clock() + _RESUME_SECONDS))
@@ -114,7 +113,7 @@ class _ResumingWatch:
                 status = self._client.call("status")
         except CommandError as error:
             # The caller would mistake TIMEOUT for the regular end of the watch.
-            raise CommandError(str(error), FAILED if error.code == TIMEOUT else error.code) from error
+            raise CommandError(str(error), FAILED if error.code == TIMEOUT else error.code, error.kind) from error
         if self._start and status["cluster_id"] != self._cluster_id:
             raise CommandError("The watch cannot continue, because the group was restored or replaced. Start it again.")
         return int(status["applied_index"])

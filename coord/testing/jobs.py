@@ -27,7 +27,7 @@ from coord._records.job_pause import read_pause
 from coord._records.work import Work
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn
-from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
+from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
 if TYPE_CHECKING:
     from coord._features.locks.hold import Hold
@@ -73,7 +73,8 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
     result = spawn(partial(execute, schedule.job, run, call))
     result.add_done_callback(lambda _: ended.set())
     if not wait_in_slices(ended.wait, None if seconds == math.inf else seconds):
-        raise OutcomeUnknown(f"Job {name!r} is still running after {seconds:g} s. Pass a longer timeout.")
+        message = f"Job {name!r} is still running after {seconds:g} s. Pass a longer timeout."
+        raise with_kind(ErrorKind.STILL_RUNNING, OutcomeUnknown(message))
     if run.outcome == RAN and run.is_cancelled:
         raise CoordError(f"Job {name!r} failed in {store.name}: it exceeded its time_limit or was cancelled.")
     if run.outcome == RAN and (failure := result.exception()) is not None:

@@ -9,6 +9,7 @@ import pytest
 
 import coord
 from coord import errors
+from coord.errors import with_kind
 
 #: Every public error, and what else it is.
 TREE: dict[str, tuple[type[BaseException], ...]] = {
@@ -113,3 +114,8 @@ def test_what_an_error_carries_survives_a_process_boundary(
 def test_a_storage_error_keeps_the_error_number() -> None:
     assert coord.StorageError(28, "no space left").errno == 28
     assert str(coord.StorageError("segment 4 is damaged at 1024")) == "segment 4 is damaged at 1024"
+
+
+@pytest.mark.parametrize("cls", [coord.Conflict, coord.QuotaExceeded, coord.OutcomeUnknown])
+def test_the_internal_kind_is_not_pickled(cls: type[coord.CoordError]) -> None:
+    assert pickle.dumps(with_kind("kind", cls("text"))) == pickle.dumps(cls("text"))

@@ -10,17 +10,18 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from coord._backends.control.errors import FAILED, TIMEOUT, USAGE, CommandError
+from coord._backends.control.errors import FAILED, TIMEOUT, USAGE, CommandError, kind_from_old_member
 from coord._backends.control.listener import address_in, target_of
 from coord._backends.control.protocol import (
     CHUNK_BYTES,
     DONE,
     ERROR,
     ITEM,
-    VERSION,
+    VERSION_WITH_KINDS,
     BadControlFrame,
     ConnectionClosed,
     FrameReader,
+    TruncatedFrame,
     receive_frame,
     send_frame,
 )
@@ -152,7 +153,7 @@ class ControlClient:
     def begin(self, operation: str, **arguments: Any) -> None:
         """Send a request without waiting for the response, and make the connection non-blocking."""
         with self._translate_errors():
-            send_frame(self._socket, [VERSION, operation, arguments])
+            send_frame(self._socket, [VERSION_WITH_KINDS, operation, arguments])
         self._socket.setblocking(False)
 
     def send(self, message: object) -> None:
@@ -171,7 +172,7 @@ class ControlClient:
                 return []
             if not data:
                 if self._reader.partial:
-                    raise BadControlFrame("the connection closed in the middle of a frame")
+                    raise TruncatedFrame("the connection closed in the middle of a frame")
                 raise ConnectionClosed
             return [_parse_response(frame) for frame in self._reader.feed(data)]
 
@@ -184,7 +185,7 @@ class ControlClient:
         deadline = None if reply_timeout is None else clock() + reply_timeout
         is_readable = partial(wait_readable, [self.fileno()])
         with self._translate_errors():
-            send_frame(self._socket, [VERSION, operation, arguments])
+            send_frame(self._socket, [VERSION_WITH_KINDS, operation, arguments])
             if deadline is None:
                 self._socket.settimeout(None)
             while True:
@@ -222,8 +223,10 @@ def _parse_response(answer: object) -> tuple[str, Any]:
     if isinstance(answer, list) and answer:
         if answer[0] in (ITEM, DONE) and len(answer) == 2:
             return answer[0], answer[1]
-        if answer[0] == ERROR and len(answer) == 3 and _is_code(answer[1]) and isinstance(answer[2], str):
-            raise CommandError(answer[2], answer[1])
+        if answer[0] == ERROR and len(answer) in (3, 4) and _is_code(answer[1]) and isinstance(answer[2], str):
+            kind = answer[3] if len(answer) == 4 else kind_from_old_member(answer[2])
+            if isinstance(kind, str | None):
+                raise CommandError(answer[2], answer[1], kind)
     raise BadControlFrame("the response has an unknown format")
 
 

@@ -5,6 +5,9 @@ frame, [VERSION, operation, arguments]. A response is any number of [ITEM, value
 [ERROR, exit code, text]. During a hold, the command sends one more frame, [RELEASE], to end the hold. Anyone who can
 open the socket has full access. A socket in a data directory is accessible only to its owner.
 
+If a request starts with VERSION_WITH_KINDS, the error of its operation is [ERROR, exit code, text, kind or None].
+Commands of 0.6.0 and older reject that fourth field, and members of those releases never send it.
+
 The protocol uses plain sockets rather than ZeroMQ, so that each side immediately detects when the other is absent.
 """
 
@@ -20,6 +23,9 @@ from coord._platform.clock import clock
 from coord._platform.sigpipe import NO_SIGNAL
 
 VERSION = 1
+#: Asks for the kinds of errors. Older members accept it because it equals VERSION, whereas they drop a request with
+#: another field or argument. Checking `status` first would cost a round trip, and would fail on a stopping member.
+VERSION_WITH_KINDS = float(VERSION)
 ITEM, DONE, ERROR = "item", "done", "error"
 RELEASE = "release"
 #: The first element of each item that is sent during a hold:
@@ -43,6 +49,10 @@ TRANSFERRED = "the leadership is being transferred"
 
 class BadControlFrame(Exception):
     """The data is not a valid frame of the control protocol."""
+
+
+class TruncatedFrame(BadControlFrame):
+    """The other side closed the connection in the middle of a frame."""
 
 
 class ConnectionClosed(Exception):
@@ -90,7 +100,7 @@ def _receive(connection: socket.socket, length: int, deadline: float | None, *, 
         if not part:
             if starting and not data:
                 raise ConnectionClosed
-            raise BadControlFrame(f"the connection closed after {len(data)} of {length} bytes")
+            raise TruncatedFrame(f"the connection closed after {len(data)} of {length} bytes")
         data += part
     return bytes(data)
 

@@ -19,7 +19,7 @@ from coord._backends.control.held_locks import CommandHolds
 from coord._backends.control.listener import Listener
 from coord._backends.control.operations import OPERATIONS
 from coord._backends.control.protocol import DONE, ERROR, BadControlFrame, ConnectionClosed, receive_frame, send_frame
-from coord._backends.control.requests import ControlRequest, parse_request
+from coord._backends.control.requests import ControlRequest, asks_for_kinds, parse_request
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._platform.clock import clock
@@ -28,7 +28,7 @@ from coord._platform.logs import blocking_logger
 from coord._platform.platforms import SHUTDOWN_WAKES_READER
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import join
-from coord.errors import CoordError
+from coord.errors import CoordError, kind_of
 from coord.transports.poller import wait_readable
 from coord.transports.port_file import authenticate
 
@@ -211,21 +211,29 @@ def answer_next(request: ControlRequest) -> None:
     Connection errors and the errors of `parse_request` propagate to the caller.
     """
     connection = request.connection
-    operation, arguments = parse_request(receive_frame(connection), OPERATIONS)
+    frame = receive_frame(connection)
+    operation, arguments = parse_request(frame, OPERATIONS)
+
+    def fail(code: int, text: str, kind: str | None = None) -> None:
+        if asks_for_kinds(frame):
+            _reply(connection, ERROR, code, text, kind)
+        else:
+            _reply(connection, ERROR, code, text)
+
     try:
         send_frame(connection, [DONE, operation.run(request, arguments)])
     except CommandError as error:
-        _reply(connection, ERROR, error.code, str(error))
+        fail(error.code, str(error), error.kind)
     except CoordError as error:
-        _reply(connection, ERROR, request.exit_code(error), str(error))
+        fail(request.exit_code(error), str(error), kind_of(error))
     except (ConnectionClosed, OSError, BadControlFrame):
         raise
     except (ValueError, TypeError) as error:
         # These errors come from an invalid key or value, so report them as usage errors.
-        _reply(connection, ERROR, USAGE, str(error))
+        fail(USAGE, str(error))
     except Exception as error:
         _log.exception("control: %s failed", operation.name)
-        _reply(connection, ERROR, FAILED, f"Internal error in the node: {error!r}. Please report this as a bug.")
+        fail(FAILED, f"Internal error in the node: {error!r}. Please report this as a bug.")
 
 
 def _reply(connection: socket.socket, *message: object) -> None:

@@ -18,14 +18,21 @@ from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.calls.losses import report_loss
 from coord._platform.strings import plain
-from coord.errors import Conflict, CoordError, LeadershipLost, LockLost, OutcomeUnknown, QuotaExceeded, Unavailable
+from coord.errors import (
+    Conflict,
+    CoordError,
+    ErrorKind,
+    LeadershipLost,
+    LockLost,
+    OutcomeUnknown,
+    QuotaExceeded,
+    Unavailable,
+    with_kind,
+)
 
 if TYPE_CHECKING:
     from coord._client.view import ConfigReader
     from coord._consensus.machine.records import KeyRecord
-
-#: Commands recognize a conflict by the start of its message, also from members of other releases.
-COMPARISON_FAILED = "comparison failed"
 
 
 @dataclass(slots=True, frozen=True)
@@ -105,6 +112,12 @@ def entry_of(key: str, record: KeyRecord, now: int = 0) -> Entry:
     return Entry(key, decode_value(value), revision, created, version, session, expires)
 
 
+def _comparison_failed(key: str, state: str, entry: Entry | None) -> CoordError:
+    # Commands of 0.6.0 recognize this conflict by the first two words.
+    message = f"comparison failed: {key!r} is {state}; nothing was changed"
+    return with_kind(ErrorKind.COMPARISON_FAILED, Conflict(message, entry=entry, key=key))
+
+
 def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     """Return the state machine's reply if the write succeeded. Otherwise raise the corresponding exception."""
     status = reply[0]
@@ -113,7 +126,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if status == replies.CONFLICT:
         _, key, current = reply
         if current is None:
-            raise Conflict(f"{COMPARISON_FAILED}: {key!r} is absent; nothing was changed", key=key)
+            raise _comparison_failed(key, "absent", None)
         value, revision, created, version, session, _ = current
         found: Entry | None
         if value is not None:
@@ -123,11 +136,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
             # client fetches it before reporting the conflict.
             record = config.get(key)
             found = None if record is None else entry_of(key, record)
-        raise Conflict(
-            f"{COMPARISON_FAILED}: {key!r} is at revision {revision}; nothing was changed",
-            entry=found,
-            key=key,
-        )
+        raise _comparison_failed(key, f"at revision {revision}", found)
     if status == replies.OWNED_BY_OTHER:
         raise Conflict(
             f"{reply[1]!r} is ephemeral and belongs to another live session; nothing was changed", key=reply[1]
@@ -143,10 +152,9 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
             "list them."
         )
     if status == replies.QUOTA:
-        raise QuotaExceeded(
-            f"the write would exceed the limit max_{reply[fields.QUOTA_NAME]}={reply[fields.QUOTA_LIMIT]}; "
-            "nothing was changed"
-        )
+        quota = reply[fields.QUOTA_NAME]
+        message = f"the write would exceed the limit max_{quota}={reply[fields.QUOTA_LIMIT]}; nothing was changed"
+        raise with_kind(ErrorKind.VALUE_TOO_LARGE if quota == "value_bytes" else None, QuotaExceeded(message))
     if status == replies.HOLD_GONE:
         report_loss()
         lost = LeadershipLost if reply[1].startswith("election:") else LockLost

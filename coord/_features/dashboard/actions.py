@@ -21,7 +21,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.lock import ELECTION
 from coord._records.job_summary import TEXT_LENGTH_MAX
 from coord._reporting.job_status import JobStatus
-from coord.errors import CoordError, OutcomeUnknown
+from coord.errors import CoordError, ErrorKind, OutcomeUnknown, kind_of
 
 #: An action waits this many seconds for the group, and "run" waits as long for the result.
 _SECONDS = 4.0
@@ -150,7 +150,7 @@ def _run(request: _Request) -> Reply:
                 raise CoordError(f"Job {name!r} failed in {attempt.worker}: {attempt.error or 'it was interrupted'}")
             has_run = attempt is not None
     except OutcomeUnknown as error:
-        if "is still running" not in str(error):
+        if kind_of(error) != ErrorKind.STILL_RUNNING:
             raise
         return {"message": f"{name} has started, and was still running after {_SECONDS:g} s.{paused}"}
     if not has_run:

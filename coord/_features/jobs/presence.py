@@ -29,7 +29,7 @@ from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import serving_key, serving_owner
-from coord.errors import AuthenticationError, CoordError, QuotaExceeded
+from coord.errors import AuthenticationError, CoordError, ErrorKind, QuotaExceeded, kind_of
 
 _log = Log("coord.jobs")
 
@@ -185,7 +185,7 @@ class Announcer:
             done(error)
 
     def _on_error(self, error: CoordError, number: int) -> None:
-        if isinstance(error, QuotaExceeded) and "max_value_bytes" in str(error) and len(self._pages[number]) > 1:
+        if kind_of(error) == ErrorKind.VALUE_TOO_LARGE and len(self._pages[number]) > 1:
             # The leader's limit applies, and may be lower than this process's option.
             self._page_bytes, self._pages, self._is_stale = self._page_bytes // 2, [], True
             self._loop.post(self.update)

@@ -22,7 +22,7 @@ from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_items import item_of, set_of
 from coord._records.job_state import read_run
 from coord._records.job_summary import INTERRUPTED, text_in
-from coord.errors import ConfigurationError, CoordError, OutcomeUnknown
+from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
 TRIGGERS = "coord/once-triggers/"
@@ -105,7 +105,9 @@ def _request(store: JobStore, name: str, request: dict[str, Any], deadline: floa
 
 
 def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: float) -> Attempt:
-    path, failing_since, problem = record_path(name, key), math.inf, "it is still running"
+    path = record_path(name, key)
+    failing_since = math.inf
+    problem: str | None = None
     resumes_by = -math.inf
     began = store.now()
     while True:
@@ -125,11 +127,18 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
             if attempt is None and (revision or holder is None):
                 problem = "its record has been deleted"
                 break
-            failing_since, problem = math.inf, "it is still running"
+            failing_since = math.inf
+            problem = None
         except store.errors as error:
             failing_since, problem = min(failing_since, store.clock()), str(error)
             resumes_by = store.clock() + _OUTAGE_SECONDS
         if store.clock() >= min(deadline, failing_since + _OUTAGE_SECONDS):
             break
         store.sleep(_POLL_SECONDS)
-    raise OutcomeUnknown(f"Job {name!r} has started, but its result is unknown: {problem}. Check `coord job show`.")
+    if problem is None:
+        raise with_kind(ErrorKind.STILL_RUNNING, _unknown_result(name, "it is still running"))
+    raise _unknown_result(name, problem)
+
+
+def _unknown_result(name: str, why: str) -> OutcomeUnknown:
+    return OutcomeUnknown(f"Job {name!r} has started, but its result is unknown: {why}. Check `coord job show`.")

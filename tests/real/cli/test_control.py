@@ -326,6 +326,8 @@ class FakeNode:
         (frame(["error", 0, "fine"]), "unknown format"),
         (frame(["error", 99, "text"]), "unknown format"),
         (frame(["error", 1]), "unknown format"),
+        (frame(["error", 1, "text", 7]), "unknown format"),
+        (frame(["error", 1, "its text", "a later kind"]), "its text"),
         (frame(["done"]), "unknown format"),
     ],
 )

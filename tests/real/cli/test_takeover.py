@@ -4,6 +4,7 @@ import signal
 from contextlib import ExitStack
 from itertools import islice
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,11 +13,13 @@ from cli.harness import Process, error_line, run
 from coord._backends.control import server
 from coord._backends.control.errors import CommandError
 from coord._backends.control.protocol import DONE, ConnectionClosed
+from coord._backends.control.requests import ControlOperation
 from coord._consensus.machine.history import ChangeHistory
 from coord._consensus.storage import liveness
 from coord.cli import takeover
 from coord.cli.takeover import MemberConnection
 from coord.cli.watch_events import watch_events
+from support.rewording import reword_errors
 from support.waiting import MAX_WAIT
 
 
@@ -111,7 +114,9 @@ def test_watch_reports_the_difference_if_the_history_is_compacted(app, monkeypat
         last = app.config.put("k/changed", 1)
         since = ChangeHistory.since
         monkeypatch.setattr(ChangeHistory, "since", lambda self, after: None if after < last else since(self, after))
-        changes = [(event["kind"], event["key"]) for event in islice(events, 2)]
+        with monkeypatch.context() as patch:
+            reword_errors(patch)
+            changes = [(event["kind"], event["key"]) for event in islice(events, 2)]
         assert changes == [("put", "k/changed"), ("delete", "k/deleted")]
         app.config["k/new"] = 2
         assert next(events)["key"] == "k/new"
@@ -138,3 +143,47 @@ def test_a_command_is_no_worker_that_would_take_over(workdir):
 def test_a_failure_to_open_does_not_invent_a_worker(workdir):
     (workdir / "file").touch()
     assert not liveness.is_locked(str(workdir / "file"), "1")
+
+
+def fail_first_put(monkeypatch, fail):
+    """Make the member call `fail` with its next `put` request, instead of running it."""
+    run_operation = ControlOperation.run
+    pending = {"put": fail}
+
+    def intercept(self, request, arguments):
+        pending.pop(self.name, lambda request: None)(request)
+        return run_operation(self, request, arguments)
+
+    monkeypatch.setattr(ControlOperation, "run", intercept)
+
+
+@pytest.mark.parametrize(
+    ("error", "is_repeated"),
+    [
+        (coord.ClosedError("reworded"), True),
+        (coord.OutcomeUnknown("member 'a' has been stopped"), False),
+        (coord.Conflict("comparison failed"), False),
+    ],
+)
+def test_the_wording_does_not_decide_whether_a_write_is_repeated(app, monkeypatch, error, is_repeated):
+    fail_first_put(monkeypatch, Mock(side_effect=error))
+    assert (run("put", "k", "v", "--previous", "-d", app.path).returncode == 0) is is_repeated
+    assert (app.config.entry("k", linearizable=True) is not None) is is_repeated
+
+
+def test_a_swap_is_repeated_after_a_reworded_conflict(app, monkeypatch):
+    reword_errors(monkeypatch)
+    fail_first_put(monkeypatch, lambda request: app.config.put("k", "rival"))
+    assert run("put", "k", "v", "--previous", "-d", app.path).stdout == '"rival"\n'
+
+
+def test_a_truncated_answer_means_that_the_member_is_gone(app, monkeypatch):
+    def truncate(request):
+        request.connection.sendall(b"\0\0")
+        raise ConnectionClosed
+
+    reword_errors(monkeypatch)
+    fail_first_put(monkeypatch, truncate)
+    with MemberConnection(app.path, None) as client, pytest.raises(CommandError) as caught:
+        client.call("put", MAX_WAIT, key="k", value=1, revision=None, ttl=None)
+    assert takeover.is_member_gone(caught.value)

@@ -16,6 +16,7 @@ from scheduling.deployment import DAY, HOUR, MINUTE, NOON
 from scheduling.long_run import memory_of
 from scheduling.test_operations import logged, store
 from scheduling.test_rules import fail, seconds
+from support.rewording import reword_errors
 
 
 def whens(site):
@@ -221,7 +222,8 @@ def test_any_number_of_schedules_is_announced(deploy, limit):
         assert serving_workers(store(site)) == {names[-1]: ["a"]} and len(site.keys("coord/serving/")) == 1
 
 
-def test_the_announcement_adapts_to_a_lower_limit_of_the_leader():
+def test_the_announcement_adapts_to_a_lower_limit_of_the_leader(monkeypatch):
+    reword_errors(monkeypatch)
     with Group(members=1, virtual=True, options=coord.Options(max_value_bytes=600)) as group:
         node = group.leader()
         caller_of(node).options = coord.Options()

@@ -15,16 +15,22 @@ from typing import NamedTuple, Protocol
 
 from coord._client import counters as events
 from coord._client.counters import Counters, Event
-from coord._consensus.security.permissions import ELECTION as ELECTION_PREFIX
-from coord._consensus.security.permissions import UPDATE as UPDATE_PREFIX
 from coord._platform.clock import clock
 from coord._platform.logs import Log
-from coord._records.job_items import SLOTS_LABEL, set_of
-from coord._records.job_summary import LOCK as JOB_PREFIX
 from coord._records.job_summary import JobSummary
+from coord._records.names import ELECTION as ELECTION_PREFIX
+from coord._records.names import JOB as JOB_PREFIX
+from coord._records.names import UPDATE as UPDATE_PREFIX
+from coord._records.names import (
+    UPDATE_LOCKS_LABEL,
+    election_of_lock,
+    is_planner_lock,
+    is_shard_lock,
+    is_slots_label,
+    job_of_lock,
+    set_of,
+)
 from coord._records.schedule_summary import ScheduleSummary
-from coord._records.shard_layout import PLANNER
-from coord._records.shard_summary import is_shard_lock
 from coord._reporting.vacancies import RETIRED_SECONDS
 from coord.metrics import names
 from coord.metrics.families import ELECTION, FAMILIES, JOB, LOCK, Key, Sample
@@ -193,11 +199,11 @@ class PerNameTotals:
 
     def _subject(self, lock: str) -> Subject:
         if lock.startswith(JOB_PREFIX):
-            return JOB, self._label(set_of(lock.removeprefix(JOB_PREFIX)))
+            return JOB, self._label(set_of(job_of_lock(lock)))
         if lock.startswith(ELECTION_PREFIX):
-            return ELECTION, self._label(lock.removeprefix(ELECTION_PREFIX))
+            return ELECTION, self._label(election_of_lock(lock))
         # `config.update` takes a lock for each contended key. These must not crowd out the application's locks.
-        return LOCK, f"{UPDATE_PREFIX}*" if lock.startswith(UPDATE_PREFIX) else self._label(lock)
+        return LOCK, UPDATE_LOCKS_LABEL if lock.startswith(UPDATE_PREFIX) else self._label(lock)
 
     def _gauges(self, reading: MetricsReading) -> Iterator[tuple[str, Subject, float]]:
         for name, granted_at, valid in reading.holds:
@@ -269,7 +275,7 @@ def _has_series(lock: str) -> bool:
     Item locks would crowd out other names, and the planner's election would duplicate the alert for unowned shards.
     The slots of a schedule set are not exported either, because waiting for them must not raise a lock alert.
     """
-    return not (is_shard_lock(lock) or lock.startswith((ELECTION_PREFIX + PLANNER, SLOTS_LABEL)))
+    return not (is_shard_lock(lock) or is_planner_lock(lock) or is_slots_label(lock))
 
 
 def _combined(histories: Collection[_History]) -> _History:

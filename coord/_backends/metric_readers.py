@@ -13,7 +13,6 @@ from functools import partial
 
 from coord._client.counters import Counters
 from coord._client.loop import Loop
-from coord._consensus.security.permissions import ELECTION
 from coord._features.calls.caller import Caller
 from coord._features.calls.status import Status
 from coord._features.elections.candidate import ELECTIONS
@@ -27,10 +26,10 @@ from coord._member.metric_values import metric_values_of, round_trips_of
 from coord._member.replica import member_of
 from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
-from coord._records.job_items import ITEM
 from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
 from coord._records.job_state import StoredRun, read_run
-from coord._records.job_summary import DONE, LOCK, record_path
+from coord._records.job_summary import DONE, record_path
+from coord._records.names import ELECTION, election_lock, has_item, job_lock
 from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 from coord._records.set_summary import Overview
 from coord._records.timetable import period_key
@@ -103,8 +102,8 @@ class WorkerReader:
         holds, waiting = engine.requests.snapshot(self._loop.clock())
         declared = []
         if caller is not None:
-            declared += [LOCK + name for name in list(JOB_NAMES.get(caller))]
-            declared += [ELECTION + name for name, candidates in ELECTIONS.get(caller).copy().items() if candidates]
+            declared += [job_lock(name) for name in list(JOB_NAMES.get(caller))]
+            declared += [election_lock(name) for name, candidates in ELECTIONS.get(caller).copy().items() if candidates]
         return MetricsReading(self._sample(), holds, waiting, declared, session=engine.lease.session)
 
     def _sample(self) -> Sample:
@@ -237,7 +236,7 @@ class ClientReader(WorkerReader):
             _log.info("Cannot read the record of job %r for the metrics: %s", name, error)
 
     def _on_record(self, path: str, value: object, *revisions: int) -> None:
-        if ITEM in path:
+        if has_item(path):
             return
         if (run := read_run(path, value, *revisions)) is not None:
             self._loop.post(partial(self._remember, run))

@@ -9,8 +9,8 @@ import math
 
 from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.security.permissions import ELECTION
 from coord._platform.logs import Log
+from coord._records.names import ELECTION
 
 _log = Log("coord.session")
 

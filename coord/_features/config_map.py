@@ -38,6 +38,7 @@ from coord._features.watching import watch_keys
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.gil import yield_gil
 from coord._platform.logs import blocking_logger
+from coord._records.names import update_lock
 from coord.errors import (
     Conflict,
     CoordError,
@@ -49,9 +50,7 @@ _log = blocking_logger("coord.config")
 #: Pass this as the `revision` of `compare_and_set` or `require_revision` to require that the key does not exist.
 ABSENT = commands.ABSENT
 
-#: Callers of `update` queue on a lock. Its name is this prefix plus the end of the key, cut so that it always fits.
-_QUEUE, _QUEUE_KEY_LENGTH = "update:", 62
-#: Seconds after which a caller stops waiting in that queue and writes anyway, because the holder may be dead.
+#: Seconds after which `update` stops waiting for its lock and writes anyway, because the holder may be dead.
 _QUEUE_WAIT_SECONDS = 1.0
 #: After a conflict, `update` queues immediately for that key for this many seconds. At most this many keys are tracked.
 _CONTESTED_SECONDS, _CONTESTED_KEYS_MAX = 10.0, 100
@@ -273,7 +272,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self._caller.require_time(timeout)
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline = self._caller.deadline(loop, timeout)
-        queue = Lock(self._caller, _QUEUE + key[-_QUEUE_KEY_LENGTH:], fenced=True)
+        queue = Lock(self._caller, update_lock(key), fenced=True)
         try:
             value = self._update(key, fn, default, queue, deadline)
             abandon(queue)

@@ -12,7 +12,6 @@ from coord._consensus.machine.replies import SESSION_ENDED
 from coord._consensus.machine.state_machine import is_plain_put
 from coord._consensus.raft.batch import COMMANDS, Batch
 from coord._consensus.raft.messages import Apply, Command, InstallSnapshot, ReadFailed, ReadOk
-from coord._consensus.security.permissions import ELECTION
 from coord._member.clients.service import Service
 from coord._member.divergence import DivergenceCheck
 from coord._member.freshness import Freshness
@@ -20,6 +19,7 @@ from coord._member.leader_history import LeaderHistory
 from coord._member.registers import Registers
 from coord._member.snapshots import Snapshots
 from coord._member.state import ReplicaState
+from coord._records.names import ELECTION
 from coord.errors import StorageError
 
 #: Number of batches applied before watches and waiting callers are notified.

@@ -10,13 +10,16 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from coord._consensus.machine.job_usage import RETRY_DELAYS
-from coord._records.job_items import set_of
 from coord._records.job_summary import number_in, text_in
+from coord._records.names import MARKER, set_of
 
 #: The keys are under the job's retry delays, so that they need no new permission and count towards the quota for jobs.
 #: They are one level deeper, because earlier releases delete unknown retry delays. That is also where the job NAME/!
 #: has its retry delays, but an encoded period key never contains "!".
-_SUFFIXES = _PAUSED, _EXPIRED = "/!/paused!", "/!/expired!"
+_LEVEL = f"{MARKER}/"
+_PAUSED = f"{_LEVEL}paused!"
+_EXPIRED = f"{_LEVEL}expired!"
+_SUFFIXES = _PAUSED, _EXPIRED
 
 
 class Pause(NamedTuple):
@@ -53,6 +56,11 @@ def pause_scopes(name: str) -> list[str]:
     return sorted({set_of(name), name})
 
 
+def marks_prefix(name: str) -> str:
+    """Return the prefix of the keys that mark the job `name`, or an item of that set, as paused or ended."""
+    return RETRY_DELAYS + name + _LEVEL
+
+
 def pause_path(name: str) -> str:
     return RETRY_DELAYS + name + _PAUSED
 
@@ -63,6 +71,11 @@ def expired_pause_path(name: str) -> str:
 
 def is_pause_path(path: str) -> bool:
     return path.endswith(_SUFFIXES) and path.startswith(RETRY_DELAYS)
+
+
+def paused_job(path: str) -> str:
+    """Return the job whose pause is at the config key `path`."""
+    return path.removeprefix(RETRY_DELAYS).rpartition(_LEVEL)[0]
 
 
 def read_pause(path: str, value: object, host: str | None = None) -> Pause | None:
@@ -78,8 +91,7 @@ def read_pause(path: str, value: object, host: str | None = None) -> Pause | Non
     ends = number_in(value.get("ends", until))
     if host is not None and value.get("host") == host:
         until = ends
-    name = path.removeprefix(RETRY_DELAYS).rpartition("/!/")[0]
-    return Pause(name, by, reason, since, until, ends, resumed_by, path.endswith(_EXPIRED))
+    return Pause(paused_job(path), by, reason, since, until, ends, resumed_by, path.endswith(_EXPIRED))
 
 
 def last_pauses(pauses: Iterable[Pause | None]) -> dict[str, Pause]:

@@ -11,17 +11,8 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from coord._records.job_items import SLOTS
-from coord._records.job_summary import (
-    DONE,
-    INTERRUPTED,
-    KEY_LOCK,
-    RUNNING,
-    JobSummary,
-    key_lock,
-    number_in,
-    summarize,
-)
+from coord._records.job_summary import DONE, INTERRUPTED, RUNNING, JobSummary, number_in, summarize
+from coord._records.names import NameKind, key_job, parse_job
 
 
 class JobHolder(NamedTuple):
@@ -34,21 +25,23 @@ class JobHolder(NamedTuple):
     held: float
     #: The revision of the grant. Only records that were written later can belong to this hold.
     revision: int
-    #: With `lock_per_key`: the holders of the keys' own locks, by `key_lock`.
+    #: With `lock_per_key`: the holders of the keys' own locks, by `key_job`.
     keys: Mapping[str, JobHolder] = MappingProxyType({})
 
 
 def holders_by_job(holders: Iterable[tuple[str, JobHolder]]) -> dict[str, JobHolder]:
-    """Return a holder for each job. Each of the `holders` comes with the name of its lock, without `LOCK`."""
+    """Return a holder for each job. Each of the `holders` comes with the `job_of_lock` of its lock."""
     jobs: dict[str, JobHolder] = {}
     keys: dict[str, dict[str, JobHolder]] = {}
     for lock, holder in holders:
-        if lock.endswith(SLOTS) and lock in jobs and holder.held < jobs[lock].held:
+        parsed = parse_job(lock)
+        if parsed.kind is NameKind.SLOTS and lock in jobs and holder.held < jobs[lock].held:
             jobs[lock] = holder  # the latest grant shows whether a set makes progress
-        name, is_key, _ = lock.partition(KEY_LOCK)
-        jobs.setdefault(name, holder)
-        if is_key:
-            keys.setdefault(name, {})[lock] = holder
+        elif parsed.kind is NameKind.KEY:
+            jobs.setdefault(parsed.name, holder)
+            keys.setdefault(parsed.name, {})[lock] = holder
+        else:
+            jobs.setdefault(lock, holder)
     return jobs | {name: jobs[name]._replace(keys=own) for name, own in keys.items()}
 
 
@@ -76,7 +69,7 @@ class StoredRun(NamedTuple):
     def belongs_to(self, holder: JobHolder | None) -> bool:
         """Return whether `holder` wrote the record. Read the holder after the record."""
         if holder is not None and self.has_own_lock:
-            holder = holder.keys.get(key_lock(self.summary.name, self.summary.key))
+            holder = holder.keys.get(key_job(self.summary.name, self.summary.key))
         # If an earlier release supersedes a run in progress, the position is that of the period's first attempt.
         written = self.revision if self.summary.state == RUNNING else self.position
         return holder is not None and written >= holder.revision
@@ -160,7 +153,7 @@ def job_state(name: str, last: StoredRun | None, holder: JobHolder | None, now: 
         return last.summary._replace(state=RUNNING)
     history = (0.0, 0) if job is None else (job.last_success, job.failures)
     lock, holder = min(holder.keys.items(), key=lambda item: item[1].revision, default=("", holder))
-    key = lock.partition(KEY_LOCK)[2]
+    key = parse_job(lock).part
     return JobSummary(name, *history, key, RUNNING, 1, holder.owner, now - holder.held, None, "")
 
 

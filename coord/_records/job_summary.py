@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import suppress
-from hashlib import sha256
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -12,8 +11,6 @@ from coord._consensus.machine.job_usage import RECORDS as RECORDS
 from coord._platform.passwords import without_passwords
 from coord._platform.strings import shortened
 
-#: The prefix of a job's lock. The job's name follows.
-LOCK = "once:"
 #: The values of a record's `state`.
 RUNNING, DONE, FAILED = "running", "done", "failed"
 #: Never stored: the state of a run whose record is RUNNING although its worker no longer holds the job's lock.
@@ -24,11 +21,6 @@ PAUSED = "paused"
 #: Percent-encoding can triple the length of a period key. Beyond this length, the config key has `_BASE64` and the
 #: period key in base64 instead. Percent-encoding never produces that character.
 _QUOTED_LENGTH_MAX, _BASE64 = 200, "="
-
-#: Separates the job's name from the period key in the name of a key's own lock.
-KEY_LOCK = "/!/key="
-#: A longer period key is replaced by its digest there, so that the lock's name fits for every job name.
-_KEY_LOCK_BYTES_MAX = 40
 
 # Any writer can put values under RECORDS, so numbers and strings are bounded.
 _NUMBER_MAX = 10**12
@@ -62,13 +54,6 @@ def record_path(name: str, key: str) -> str:
     if len(last) > _QUOTED_LENGTH_MAX:
         last = _BASE64 + urlsafe_b64encode(key.encode()).decode()
     return f"{RECORDS}{name}/{last}"
-
-
-def key_lock(name: str, key: str) -> str:
-    """Return the name of a period key's own lock, without `LOCK`. It must be the same in all releases."""
-    if len(encoded := key.encode()) > _KEY_LOCK_BYTES_MAX:
-        key = "~" + sha256(encoded).hexdigest()[:_KEY_LOCK_BYTES_MAX]
-    return name + KEY_LOCK + key
 
 
 def job_of(path: str) -> tuple[str, str]:

@@ -7,9 +7,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
-from coord._records.job_items import ITEM, SLOTS, set_of
 from coord._records.job_pause import Pause, last_pauses
 from coord._records.job_summary import DONE, RUNNING, JobSummary
+from coord._records.names import has_item, is_part, set_of, slots_job
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, end_of_pause
 
 Row = TypeVar("Row", JobSummary, StoredSchedule, ScheduleSummary, Pause)
@@ -63,11 +63,6 @@ class Overview(NamedTuple):
     sets: Mapping[str, SetSummary]
 
 
-def is_part(name: str) -> bool:
-    """Return whether `name` is that of an item's job, or of a set's slots."""
-    return ITEM in name or name.endswith(SLOTS)
-
-
 def without_parts(rows: Iterable[Row]) -> list[Row]:
     return [row for row in rows if not is_part(row.name)]
 
@@ -94,7 +89,7 @@ def summarize_sets(
     by_set = defaultdict(list)
     ordinary = []
     for schedule in stored:
-        if ITEM in schedule.name:
+        if has_item(schedule.name):
             by_set[set_of(schedule.name)].append(schedule)
         else:
             ordinary.append(schedule)
@@ -111,7 +106,7 @@ def summarize_set(
     name: str, stored: list[StoredSchedule], jobs: Mapping[str, JobSummary], pauses: Mapping[str, Pause], now: float
 ) -> SetSummary:
     runs = [jobs[one.name] for one in stored if one.name in jobs]
-    progress, timeout = _progress(runs, jobs.get(name + SLOTS))
+    progress, timeout = _progress(runs, jobs.get(slots_job(name)))
     resumed = {job: end_of_pause(pause, now) for job, pause in pauses.items()}
     changes = [pause.ends for pause in pauses.values() if pause.ends is not None]
     items = {}

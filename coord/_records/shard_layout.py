@@ -1,4 +1,4 @@
-"""Defines and parses the config keys of shard sets, and defines their lock names.
+"""Defines and parses the config keys of shard sets.
 
 Workers, metrics and commands all use this module.
 
@@ -16,13 +16,12 @@ import zlib
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import decode_value, encode_value
 from coord.errors import UnstorableValue
 
-#: The prefixes of all keys, of the items' locks, and of the planners' elections.
-KEYS, LOCK, PLANNER = "coord/shards/", "shard:", "shards:"
+#: The prefix of all keys.
+KEYS = "coord/shards/"
 ITEMS_MAX = 1024
 NAME_BYTES_MAX = 100
 #: With this many chunks, a chunk of the longest keys and worker names has about 25 KiB.
@@ -63,19 +62,6 @@ def chunk_prefix(name: str) -> str:
 def worker_prefix(name: str, layout: Layout | None = None) -> str:
     """Return the key prefix for all workers of a shard set, or only for the workers that use `layout`."""
     return f"{KEYS}{name}/workers/" + ("" if layout is None else f"{_digest(encode_value(layout).hex())}/")
-
-
-def lock_prefix(name: str) -> str:
-    return f"{LOCK}{name}/"
-
-
-def lock_name(name: str, item: Item) -> str:
-    """Return the name of an item's lock. If the name would be too long, its end is replaced with a digest."""
-    whole = f"{lock_prefix(name)}{item}"
-    if len(whole.encode()) <= LOCK_NAME_BYTES_MAX:
-        return whole
-    suffix = f"#{_digest(whole)}"
-    return whole.encode()[: LOCK_NAME_BYTES_MAX - len(suffix)].decode(errors="ignore") + suffix
 
 
 def describe(layout: Layout) -> str:

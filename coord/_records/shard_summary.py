@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from coord._consensus.wire.owner_names import shown
 from coord._records import shard_layout
+from coord._records.names import shard_lock
 from coord._records.shard_layout import Layout, Rows
 
 
@@ -33,12 +34,6 @@ class ShardSummary(NamedTuple):
     owners: dict[str, int]
 
 
-def is_shard_lock(lock: str) -> bool:
-    """Return whether `lock` is the lock of a shard item, as opposed to an application lock with a name such as
-    "shard:3"."""
-    return lock.startswith(shard_layout.LOCK) and "/" in lock
-
-
 def read_set(name: str, rows: Rows) -> StoredSet | None:
     """Return the shard set `name` in `rows`, or None if it has neither a plan nor a worker."""
     rows = list(rows)
@@ -47,7 +42,7 @@ def read_set(name: str, rows: Rows) -> StoredSet | None:
     if plan is None:
         # The first plan waits for the locks of an earlier layout, so a function that hangs can block all items.
         return StoredSet(name, workers[-1].layout, names, {}) if workers else None
-    assigned = {shard_layout.lock_name(name, item): shown(worker) for item, worker in plan.assigned.items()}
+    assigned = {shard_lock(name, item): shown(worker) for item, worker in plan.assigned.items()}
     return StoredSet(name, plan.layout, names, assigned)
 
 

@@ -10,7 +10,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.commands import LOCK_DELAY_MAX
 from coord._consensus.machine.records import KeyRecord
 from coord._platform.strings import first_line
-from coord._records.shard_layout import PLANNER
+from coord._records.names import planner_election
 from coord._records.work import Work
 from coord._records.work_failure import (
     FAILURES,
@@ -30,7 +30,7 @@ def with_failures(facts: Facts, failures: Mapping[Work, WorkFailure], now: float
     unlisted = facts.elections.unlisted
     rows: list[FailureRow] = []
     for work, failure in failures.items():
-        election = work.name if work.kind == "election" else PLANNER + work.name
+        election = work.name if work.kind == "election" else planner_election(work.name)
         if work.kind == "election":
             is_failing = _is_election_failing(failure, elections.get(work.name), now)
             # A candidate leaves the queue during its retry delay, and a lock without requests does not exist.

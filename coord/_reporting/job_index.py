@@ -30,7 +30,8 @@ from coord._records.job_state import (
     read_run,
     recent_runs,
 )
-from coord._records.job_summary import INTERRUPTED, LOCK, RECORDS, RUNNING, JobSummary, record_path
+from coord._records.job_summary import INTERRUPTED, RECORDS, RUNNING, JobSummary, record_path
+from coord._records.names import JOB, job_of_lock
 from coord.errors import UnstorableValue
 
 #: Approximate limit on the records decoded per call, so that a call never blocks the event loop for long.
@@ -138,9 +139,9 @@ def job_summaries(replica: JobMember, now: float, *, complete: bool = False) -> 
 def job_holders(replica: JobMember) -> dict[str, JobHolder]:
     now = replica.group_time()
     return holders_by_job(
-        (lock.name.removeprefix(LOCK), job_holder(hold, now))
+        (job_of_lock(lock.name), job_holder(hold, now))
         for lock in list(replica.machine.locks.records())
-        if lock.name.startswith(LOCK)
+        if lock.name.startswith(JOB)
         for hold in list(lock.holders.values())
     )
 

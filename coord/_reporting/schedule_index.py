@@ -14,8 +14,9 @@ from coord._consensus.machine.values import decode_value
 from coord._platform.gil import yield_gil
 from coord._records.job_pause import Pause, is_pause_path, read_pause
 from coord._records.job_summary import JobSummary
+from coord._records.names import is_part
 from coord._records.schedule_summary import ScheduleSummary, StoredSchedule, read_schedule, summarize_schedules
-from coord._records.set_summary import Overview, SetSummary, fold, is_part, summarize_sets, without_parts
+from coord._records.set_summary import Overview, SetSummary, fold, summarize_sets, without_parts
 from coord._records.timetable import SCHEDULES, SERVING
 from coord.errors import UnstorableValue
 

@@ -8,9 +8,9 @@ from itertools import islice
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
-from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.owner_names import shown
 from coord._records import shard_layout
+from coord._records.names import NameKind, parse_lock
 from coord._records.timetable import SERVING
 
 
@@ -29,8 +29,7 @@ def session_row(machine: Machine, id: int) -> SessionRow:
 
 def served_work(locks: Iterable[str], keys: Collection[str]) -> list[str]:
     """Return `SessionRow.serves` for a session that has requested `locks` and owns `keys`."""
-    planner = ELECTION + shard_layout.PLANNER
-    elections = {lock[len(ELECTION) :] for lock in locks if lock.startswith(ELECTION) and not lock.startswith(planner)}
+    elections = {parsed.name for parsed in map(parse_lock, locks) if parsed.kind is NameKind.ELECTION}
     return [
         *(["schedules"] if any(key.startswith(SERVING) for key in keys) else []),
         *(f"election {name}" for name in sorted(elections)),

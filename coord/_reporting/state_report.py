@@ -13,11 +13,11 @@ from coord._client.counters import Counters
 from coord._client.view import SessionRow
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
-from coord._consensus.security.permissions import ELECTION
 from coord._consensus.wire.owner_names import shown
 from coord._records.job_pause import active_pauses
 from coord._records.job_summary import RUNNING
-from coord._records.shard_summary import ShardSummary, is_shard_lock
+from coord._records.names import ELECTION, election_of_lock, is_shard_lock
+from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
@@ -133,7 +133,7 @@ def _session(session: SessionRow) -> dict[str, Any]:
 def _lock(lock: LockView, now: int) -> LockRow:
     """Return the row for a lock. `now` is the cluster time."""
     row: LockRow = {
-        "name": lock.name.removeprefix(ELECTION),
+        "name": election_of_lock(lock.name),
         "permits": lock.permits,
         "holders": [_holder(lock, hold, now) for hold in islice(lock.holders, REQUESTS_MAX)],
         "holder_count": len(lock.holders),

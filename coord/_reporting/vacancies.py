@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from coord._consensus.machine.state_machine import Machine
-from coord._consensus.security.permissions import ELECTION
-from coord._records.shard_layout import PLANNER
+from coord._records.names import NameKind, election_lock, parse_election
 
 #: Seconds after its last leader or candidate until an election is assumed to have been removed on purpose.
 RETIRED_SECONDS = 3600.0
@@ -25,7 +24,7 @@ class Vacancies:
 
     def remember(self, name: str, active_at: float) -> None:
         # A shard set without a planner is reported through its unowned items.
-        if not name.startswith(PLANNER):
+        if parse_election(name).kind is NameKind.ELECTION:
             self._retired_at[name] = min(active_at, self._clock()) + RETIRED_SECONDS
 
     def update(self, names: Iterable[str]) -> dict[str, float]:
@@ -40,5 +39,5 @@ class Vacancies:
         return {name: now - since for name, since in self._vacant_since.items()}
 
     def _has_candidate(self, name: str) -> bool:
-        lock = self._machine.locks.record(ELECTION + name)
+        lock = self._machine.locks.record(election_lock(name))
         return lock is not None and bool(lock.holders or lock.queue)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
-from coord._records.job_items import SLOTS, item_of
 from coord._records.job_summary import PAUSED, RUNNING
+from coord._records.names import NameKind, item_of, parse_lock, planner_election
 from coord._records.set_summary import SetSummary
-from coord._records.shard_layout import PLANNER
 from coord._records.work import Work, description_of
 from coord._reporting.facts import BackendName, Facts
 from coord._reporting.job_status import LATE_SECONDS, JobStatus, last_error, state_of
@@ -64,7 +63,7 @@ def _of_vacancies(vacancies: Iterable[VacancyRow]) -> Iterator[Problem]:
 
 
 def _of_lock(lock: LockRow) -> Problem | None:
-    if lock["name"].endswith(SLOTS):
+    if parse_lock(lock["name"]).kind is NameKind.SLOTS:
         return None  # waiting for a slot is normal, and a set reports its own delays
     waiter = max(lock["queue"], key=lambda waiter: waiter["waited"], default=None)
     timeouts = lock.get("timeouts")
@@ -99,7 +98,7 @@ def _is_being_planned(shards: ShardSetRow, elections: Rows[LockRow] | None) -> b
     """Return whether the shard set has workers, and its planner is about to be elected or was elected recently."""
     if not shards["owner_count"] or elections is None:
         return False
-    planner = next((one for one in elections.listed if one["name"] == PLANNER + shards["name"]), None)
+    planner = next((one for one in elections.listed if one["name"] == planner_election(shards["name"])), None)
     if planner is None:
         return not elections.unlisted  # a shortened list may omit the planner
     return all(hold["held"] < PLANNING_SECONDS for hold in planner["holders"])

@@ -8,14 +8,14 @@ from typing import Any
 
 from coord._backends.control.client import LIST_SECONDS, ControlClient
 from coord._backends.control.errors import TIMEOUT, USAGE, CommandError
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
+from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
 from coord._features.checks import check_name
 from coord._features.elections.transfers.listing import ElectionRow
 from coord._features.elections.transfers.operation import NoAnswer, transfer
-from coord._features.locks.lock import ELECTION
 from coord._platform.strings import printable
 from coord._records.election_transfer import WAIT_SECONDS_MAX
+from coord._records.names import ELECTION_NAME_BYTES_MAX
 from coord.cli.config import check_release
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ANSWER_SECONDS, ControlStore
@@ -60,7 +60,7 @@ def _ls(args: argparse.Namespace) -> int:
 
 
 def _transfer(args: argparse.Namespace) -> int:
-    check_name(args.name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+    check_name(args.name, "election", ELECTION_NAME_BYTES_MAX)
     if args.to is not None:
         check_name(args.to, "candidate", OWNER_BYTES_MAX)
     if not 0 < args.timeout <= WAIT_SECONDS_MAX:

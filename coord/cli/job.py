@@ -25,7 +25,7 @@ from coord._features.jobs.triggers import trigger
 from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
 from coord._platform.users import current_user
-from coord._records.job_items import item_job, set_of
+from coord._records.names import item_job, set_of
 from coord.cli import job_output
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ControlStore

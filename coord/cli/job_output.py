@@ -9,8 +9,8 @@ from typing import Any
 from coord._features.dashboard.job_rows import counts_text, is_extra_run, is_given_up, item_rows, next_due, retry_time
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
 from coord._records.job_attempts import Attempt
-from coord._records.job_items import item_of, set_of
 from coord._records.job_pause import Pause
+from coord._records.names import item_of, set_of
 from coord._records.set_summary import SetSummary
 from coord._reporting.job_status import JobStatus
 from coord.cli.output import RED, YELLOW, table, zoned_time

@@ -13,10 +13,11 @@ from coord._backends.control.errors import CommandError
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._features.calls.config_writes import Entry
 from coord._features.calls.revocation import CANNOT_REVOKE
-from coord._features.jobs.records import LOCK, timestamp
+from coord._features.jobs.records import timestamp
 from coord._features.jobs.rules import Period, Update
 from coord._platform.clock import clock
 from coord._records.job_state import JobHolder, holders_by_job
+from coord._records.names import job_lock, job_of_lock
 from coord.cli.output import complain
 from coord.errors import Conflict, CoordError
 
@@ -116,8 +117,8 @@ class ControlStore:
 
     def holders(self, prefix: str = "") -> dict[str, JobHolder]:
         return holders_by_job(
-            (lock["name"].removeprefix(LOCK), _holder(one))
-            for page in self._list("locks", LOCK + prefix)
+            (job_of_lock(lock["name"]), _holder(one))
+            for page in self._list("locks", job_lock(prefix))
             for lock in page
             for one in lock["holders"]
         )
@@ -125,7 +126,7 @@ class ControlStore:
     def revoke(self, name: str, session: int, token: int) -> bool:
         if not self.supports("revoke"):
             raise CommandError(CANNOT_REVOKE)
-        return bool(self._call("revoke", name=LOCK + name, session=f"{session:x}", token=token))
+        return bool(self._call("revoke", name=job_lock(name), session=f"{session:x}", token=token))
 
     def count_run(self, name: str, seconds: float, *, failed: bool) -> None:
         """Record a run in the member's metrics, unless the member has stopped or its release does not support this."""

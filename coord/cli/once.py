@@ -16,8 +16,9 @@ from coord._backends.control.errors import FAILED, NO_QUORUM, OK, TIMEOUT, USAGE
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.jobs import rules
 from coord._features.jobs.recorder import RunRecorder
-from coord._features.jobs.records import DONE, GIVEN_UP, LOCK, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
+from coord._features.jobs.records import DONE, GIVEN_UP, PAUSED, RAN, RESTING, RETRY_SECONDS, check_key, timestamp
 from coord._features.jobs.rules import Period
+from coord._records.names import job_lock
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.init import fork_if_pid_1
@@ -203,7 +204,7 @@ def run(args: argparse.Namespace) -> int:
 
 def _run_job(args: argparse.Namespace, job: _CommandRun, client: ControlClient, signals: Signals) -> int:
     timeout = selected(args).try_seconds
-    request_hold(client, "lock", LOCK + args.name, wait=False, timeout=timeout)
+    request_hold(client, "lock", job_lock(args.name), wait=False, timeout=timeout)
     supervisor = Supervisor(
         client,
         signals,

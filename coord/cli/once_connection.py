@@ -16,10 +16,10 @@ from coord._consensus.storage.directory import IDENTITY, is_locked
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.jobs.admission import waits_after_restart
-from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period
 from coord._platform.clock import clock
 from coord._platform.users import other_owner
+from coord._records.names import job_lock
 from coord.cli.in_process import InProcessConnection
 from coord.cli.selection import Selection, selected
 from coord.cli.standby import START_SECONDS, is_recovering, is_standby, require_single, standby_worker, start_stopped
@@ -51,8 +51,8 @@ def connect(args: argparse.Namespace, period: Period, is_done: IsDone) -> Contro
     if isinstance(connection, InProcessConnection):
         with ExitStack() as on_error:
             on_error.callback(connection.close)
-            _await_dead_holder(connection.node, path, LOCK + period.name)
-            _await_restart(connection.node, LOCK + period.name)
+            _await_dead_holder(connection.node, path, job_lock(period.name))
+            _await_restart(connection.node, job_lock(period.name))
             on_error.pop_all()
     return connection
 

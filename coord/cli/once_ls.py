@@ -13,9 +13,10 @@ from coord._backends.control.errors import FAILED, CommandError
 from coord._features.dashboard.job_rows import counts_text
 from coord._features.jobs.listing import JobRuns, overview_of, records_of, runs_of
 from coord._records.job_state import JobHolder
-from coord._records.job_summary import JobSummary, key_lock
+from coord._records.job_summary import JobSummary
+from coord._records.names import is_part, key_job
 from coord._records.schedule_summary import ScheduleSummary
-from coord._records.set_summary import Overview, is_part
+from coord._records.set_summary import Overview
 from coord._records.timetable import SCHEDULES, period_key
 from coord._reporting.job_status import LATE_SECONDS
 from coord.cli.job_store import ControlStore
@@ -67,7 +68,7 @@ def _read_runs(store: ControlStore, name: str | None) -> dict[str, JobRuns]:
         jobs = {}
         holder = JobHolder("", 0, 0, 0.0, 0)
         for job, records in records_of(store, name, whole=True).items():
-            keys = {key_lock(job, record.run.summary.key): holder for record in records}
+            keys = {key_job(job, record.run.summary.key): holder for record in records}
             jobs[job] = JobRuns(records, holder._replace(keys=keys))
         complain(f"Interrupted runs may be shown as running, because the jobs' locks cannot be read: {error}")
         return jobs

@@ -7,7 +7,7 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord._consensus.security.permissions import ELECTION
+from coord._records.names import election_lock
 from coord.cli.flags import add_node_arguments, add_timeout
 from coord.cli.output import complain, print_json, printable, report, table
 from coord.cli.selection import selected
@@ -69,7 +69,7 @@ def _served_text(work: str, held: list[str]) -> str:
     kind, _, name = work.partition(" ")
     if kind != "election":
         return work
-    return f"{'leads' if ELECTION + name in held else 'candidate in'} election '{name}'"
+    return f"{'leads' if election_lock(name) in held else 'candidate in'} election '{name}'"
 
 
 def end(args: argparse.Namespace) -> int:

@@ -13,6 +13,7 @@ from coord._backends.control.errors import FAILED, CommandError
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._records import shard_layout
+from coord._records.names import shard_lock, shard_locks_prefix
 from coord._records.shard_summary import ShardSummary, StoredSet, read_set, summarize_set
 from coord.cli.flags import add_node_arguments
 from coord.cli.output import report, table
@@ -59,7 +60,7 @@ def _list_items(args: argparse.Namespace) -> int:
         holds = _holds(client, stored.name)
     entries = []
     for item in items:
-        lock = shard_layout.lock_name(stored.name, item)
+        lock = shard_lock(stored.name, item)
         # A lock that is missing from the assignment plan may belong to an earlier layout.
         hold = holds.get(lock, {}) if lock in stored.assigned else {}
         fields = {field: hold.get(field) for field in ("owner", "token", "held_s")}
@@ -83,7 +84,7 @@ def _summarize(client: ControlClient, stored: StoredSet) -> ShardSummary:
 
 
 def _holds(client: ControlClient, name: str) -> dict[str, dict[str, Any]]:
-    locks = client.rows("locks", prefix=shard_layout.lock_prefix(name))
+    locks = client.rows("locks", prefix=shard_locks_prefix(name))
     return {lock["name"]: lock["holders"][0] for lock in locks if lock["holders"]}
 
 

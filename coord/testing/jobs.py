@@ -22,8 +22,8 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.triggers import TRIGGERS
 from coord._features.work import WorkCall
 from coord._platform.threads import ReentrantEvent, wait_in_slices
-from coord._records.job_items import item_of, set_of
 from coord._records.job_pause import read_pause
+from coord._records.names import item_of, set_of
 from coord._records.work import Work
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn

@@ -33,7 +33,6 @@ from coord._backends.control.protocol import (
 from coord._client.lease import REVOKED
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
-from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
@@ -42,12 +41,13 @@ from coord._features.checks import check_name
 from coord._features.elections.leadership import encode
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.locks.hold import Hold, end_of, give_up, reason_of, release_to, request_of
-from coord._features.locks.lock import ELECTION, Acquisition, Lock, gate_notice
+from coord._features.locks.lock import Acquisition, Lock, gate_notice
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import wait_for
+from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
 from coord.options import Options
 from coord.transports.poller import wait_readable
@@ -163,7 +163,7 @@ class _CommandLock(Lock):
         super().__init__(caller, name if kind == "lock" else kind, **options)
         self.label, self._published = f"{kind} {name!r}", b""
         if kind == "election":
-            self.name = ELECTION + check_name(name, kind, commands.LOCK_NAME_BYTES_MAX - len(ELECTION))
+            self.name = election_lock(check_name(name, kind, ELECTION_NAME_BYTES_MAX))
             self._published = encode(value)
 
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:

@@ -40,6 +40,7 @@ from coord._features.settings.store import Setting, read_settings, write_setting
 from coord._features.transactions.records import TransactionRecords, TransactionStatus
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
+from coord._records.names import job_lock
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.problem_fields import status_fields
 from coord._version import __version__
@@ -232,7 +233,7 @@ def _job_ran(request: ControlRequest, name: str, seconds: float, failed: bool, t
     check_name(name, "job", NAME_BYTES_MAX)
     if not 0 <= seconds < math.inf:
         raise CommandError(f"seconds must be a finite, non-negative number, got {seconds!r}", USAGE)
-    request.caller.running_loop().engine.counters.job_ran(job_records.LOCK + name, seconds, failed=failed)
+    request.caller.running_loop().engine.counters.job_ran(job_lock(name), seconds, failed=failed)
     count(request.caller, job_records.FAILED if failed else job_records.RAN)
 
 

@@ -27,7 +27,7 @@ from coord._consensus.machine.commands import Command
 from coord._consensus.machine.replies import Reply
 from coord._consensus.wire.owner_names import shown
 from coord._platform.clock import clock
-from coord._records import shard_layout
+from coord._records.names import is_shard_lock, parse_lock, shard_locks_prefix
 from coord.errors import IdentityError, QuotaExceeded, Unavailable
 
 #: A blocking request joins the queue after losing this many races for a free lock.
@@ -202,10 +202,11 @@ class SessionLocks:
         Each watched prefix needs its own connection, and a worker may wait for a thousand items of a shard set. All
         items of a shard set therefore share one prefix.
         """
-        watched, (shards, slash, _) = state.watched(claim), name.partition("/")
-        if not (watched and slash and shards.startswith(shard_layout.LOCK)):
+        watched = state.watched(claim)
+        if not (watched and is_shard_lock(name)):
             return watched
-        return {self._session.layout.lock(shards + slash)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
+        prefix = shard_locks_prefix(parse_lock(name).name)
+        return {self._session.layout.lock(prefix)[:-1]: [pair for pairs in watched.values() for pair in pairs]}
 
     def _take(self, name: str, state: LockState, claim: LockClaim, replaced: Sequence[ClaimKey], ttl: float) -> int:
         """Acquire the lock for `claim`, and delete the keys in `replaced`. Return the fencing token, or 0 if `state` is

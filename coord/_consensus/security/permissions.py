@@ -12,12 +12,9 @@ from typing import Any, NamedTuple
 from coord._consensus.machine import command_checks, commands, fields
 from coord._consensus.machine.sessions import ENDING
 from coord._consensus.paxos.operations import WRITES
+from coord._records.names import UPDATE, election_of_lock
 from coord.errors import AuthenticationError
 
-#: Prefix of the lock that implements an election.
-ELECTION = "election:"
-#: Prefix of the locks that serialize updates to the same key. See `coord._features.config_map`.
-UPDATE = "update:"
 #: A client that may use locks with this prefix may take part in two-phase commits, and resolve those of other clients.
 TRANSACTIONS = "coord/transactions/"
 _ENDING = ENDING.encode()
@@ -97,7 +94,7 @@ class Permissions(NamedTuple):
         return self._read(prefix)
 
     def denies_observing(self, lock: str) -> str:
-        return "" if lock.removeprefix(ELECTION).startswith(self.read) else self._lock(lock)
+        return "" if election_of_lock(lock).startswith(self.read) else self._lock(lock)
 
     def _read(self, key: str) -> str:
         return "" if key.startswith((*self.read, *self.write)) else f"read {key!r}"
@@ -108,7 +105,7 @@ class Permissions(NamedTuple):
         return "" if key.startswith(self.write) else f"write {key!r}"
 
     def _lock(self, name: str) -> str:
-        plain = name.removeprefix(ELECTION)
+        plain = election_of_lock(name)
         if plain.startswith(self.lock) or (self.write and name.startswith(UPDATE)):
             return ""
         return f"lock {name!r}"

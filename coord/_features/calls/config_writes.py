@@ -18,6 +18,7 @@ from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.calls.losses import report_loss
 from coord._platform.strings import plain
+from coord._records.names import ELECTION
 from coord.errors import (
     Conflict,
     CoordError,
@@ -157,7 +158,7 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
         raise with_kind(ErrorKind.VALUE_TOO_LARGE if quota == "value_bytes" else None, QuotaExceeded(message))
     if status == replies.HOLD_GONE:
         report_loss()
-        lost = LeadershipLost if reply[1].startswith("election:") else LockLost
+        lost = LeadershipLost if reply[1].startswith(ELECTION) else LockLost
         raise lost(f"the transaction requires lock {reply[1]!r}, which is no longer held; nothing was changed")
     if id := replies.intent_in(reply):
         raise Unavailable(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
+from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._features.calls.caller import Caller
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.dashboard.job_cache import JOB_CACHE
@@ -18,8 +18,8 @@ from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.locks.lock import ELECTION
 from coord._records.job_summary import TEXT_LENGTH_MAX
+from coord._records.names import ELECTION_NAME_BYTES_MAX
 from coord._reporting.job_status import JobStatus
 from coord.errors import CoordError, ErrorKind, OutcomeUnknown, kind_of
 
@@ -64,7 +64,7 @@ def parse_action(body: bytes) -> Action:
     if action.action not in (known := [*_ACTIONS, _TRANSFER]):
         raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(known)}.")
     is_transfer = action.action == _TRANSFER
-    check_name(action.name, action.subject, LOCK_NAME_BYTES_MAX - len(ELECTION) if is_transfer else NAME_BYTES_MAX)
+    check_name(action.name, action.subject, ELECTION_NAME_BYTES_MAX if is_transfer else NAME_BYTES_MAX)
     if action.to is not None:
         check_name(action.to, "candidate", OWNER_BYTES_MAX)
         if not is_transfer:

@@ -8,7 +8,7 @@ from typing import Any
 from coord._features.jobs.records import PAUSED, RUNNING
 from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
-from coord._records.job_items import item_of
+from coord._records.names import item_of
 from coord._records.set_summary import COUNTED, TROUBLED_MAX, SetSummary
 from coord._records.timetable import Timetable
 from coord._reporting.job_status import JobStatus, last_error, state_of

@@ -30,7 +30,7 @@ from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_ST
 from coord._features.jobs.stacks import stack_of
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import lapse, request_of, retire
-from coord._features.locks.lock import ELECTION, lock_delay
+from coord._features.locks.lock import lock_delay
 from coord._features.work import AsyncHook, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
@@ -38,6 +38,7 @@ from coord._platform.callbacks import check_ignored, is_async, name_of
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, needs_caller
+from coord._records.names import election_lock
 from coord._records.work import Work
 from coord.errors import CoordError, Moved, Unavailable
 
@@ -173,7 +174,7 @@ class Candidate:
     def unserved(self) -> list[Work]:
         if not self.wanted or not self.is_served:
             return []
-        lock = self._caller.view.lock(ELECTION + self.name)
+        lock = self._caller.view.lock(election_lock(self.name))
         owners = {each.owner for each in lock.holders} | {each.owner for each in lock.queue}
         return [] if owners - {self._caller.owner} else [Work("election", self.name)]
 
@@ -388,7 +389,7 @@ class Candidate:
         return term
 
     def _new_leadership(self, *arguments: Any, **keywords: Any) -> Leadership:
-        return Leadership(*arguments, name=ELECTION + self.name, **keywords)
+        return Leadership(*arguments, name=election_lock(self.name), **keywords)
 
     def _release(self) -> None:
         """Resign in response to a call of `Leadership.release`."""
@@ -764,7 +765,7 @@ class Candidate:
             if isinstance(error, SystemExit) and not has_failed:
                 return True
             self._handle.failures += 1
-            self._attached_loop.engine.counters.hook_failed(ELECTION + self.name)
+            self._attached_loop.engine.counters.hook_failed(election_lock(self.name))
             failed(error)
             return False
         return True

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
 from coord._client.loop import Loop
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX, OWNER_BYTES_MAX
+from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.caller import Caller, HasCaller, caller_of
@@ -33,7 +33,7 @@ from coord._features.elections.leadership import Leader, Leadership, Observation
 from coord._features.elections.term import Term
 from coord._features.locks.held_work import working_under
 from coord._features.locks.hold import why_not_held
-from coord._features.locks.lock import ELECTION, check_delay, default_delay, gate_notice
+from coord._features.locks.lock import check_delay, default_delay, gate_notice
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
@@ -41,6 +41,7 @@ from coord._platform.logs import Log
 from coord._platform.scopes import Scope
 from coord._platform.statements import contextmanager_with_backstop
 from coord._platform.threads import copy_error
+from coord._records.names import ELECTION_NAME_BYTES_MAX, election_lock
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -94,7 +95,7 @@ class Election:
         ttl: float | timedelta | None = None,
     ) -> None:
         """Create a candidate. See `Coordinator.election` for the arguments."""
-        self.name = check_name(name, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+        self.name = check_name(name, "election", ELECTION_NAME_BYTES_MAX)
         check_number("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
         lock_delay, ttl = check_delay(lock_delay), check_ttl(ttl)
         stop_timeout = check_stopping(stop_timeout, on_stuck)
@@ -269,7 +270,7 @@ class Election:
         after `default_timeout`.
         """
         self._caller.running_loop().check()
-        leader = read(self._caller.view.leader_info(ELECTION + self.name))
+        leader = read(self._caller.view.leader_info(election_lock(self.name)))
         self._report_ended_terms()
         return leader
 
@@ -283,7 +284,7 @@ class Election:
         loop.check()
         if callback is not None:
             report_loss()  # as in `on_revoked`
-        observation = Observation(loop, self._caller.view, ELECTION + self.name, callback, self._caller)
+        observation = Observation(loop, self._caller.view, election_lock(self.name), callback, self._caller)
         on_read(observation, self._report_ended_terms)
         return observation
 

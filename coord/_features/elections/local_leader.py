@@ -11,13 +11,12 @@ from typing import NamedTuple
 
 from coord._client.loop import Loop
 from coord._client.view import HoldName
-from coord._consensus.machine.commands import LOCK_NAME_BYTES_MAX
 from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name
-from coord._features.locks.lock import ELECTION
 from coord._platform import process_locks
+from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord.transports.address import Address
 
 
@@ -63,7 +62,7 @@ def mark_candidate(loop: Loop, owner: str, metrics: Address | None) -> None:
 def why_not_elected(caller: Caller, loop: Loop, host: LocalHost, election: str, timeout: float) -> str:
     """Return "" if a process of `host` leads `election`, and otherwise the reason. Raises CoordError on timeout."""
     deadline = loop.clock() + timeout
-    name = ELECTION + check_name(election, "election", LOCK_NAME_BYTES_MAX - len(ELECTION))
+    name = election_lock(check_name(election, "election", ELECTION_NAME_BYTES_MAX))
     holders = caller.view.lock(name, timeout).holders
     if not holders:
         return f"election {election!r} has no leader"

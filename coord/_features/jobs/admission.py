@@ -15,7 +15,7 @@ from coord._client.remote.engine import Remote
 from coord._consensus.machine.values import encode_value
 from coord._features.calls.caller import Caller
 from coord._features.checks import FOREVER, timeout_seconds
-from coord._features.jobs.records import DONE, LOCK, RUNNING
+from coord._features.jobs.records import DONE, RUNNING
 from coord._features.jobs.resumption import NewLocks, awaits_survivor
 from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
@@ -25,6 +25,7 @@ from coord._features.locks.lock import Lock, abandon, gate_notice
 from coord._member.replica import Replica
 from coord._platform.logs import Log
 from coord._records.job_state import read_run
+from coord._records.names import job_lock
 from coord.errors import CoordError, Unavailable
 
 _log = Log("coord.jobs")
@@ -146,7 +147,7 @@ class Admission:
         store = self._store
         period = self._period
         # The holder publishes its key with the lock, because it may not have written its record yet.
-        if (info := self._caller.view.leader_info(LOCK + period.name)) and info.value == encode_value(period.key):
+        if (info := self._caller.view.leader_info(job_lock(period.name))) and info.value == encode_value(period.key):
             return True
         holder = store.holder(period.name)
         if (run := read_run(period.path, *store.read(period.path, False))) is None:

@@ -23,7 +23,7 @@ from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
 from coord._process.server import recycling_postponed
-from coord._records.job_items import item_of, set_of
+from coord._records.names import item_of, set_of
 from coord._records.work import Work
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 

@@ -16,11 +16,12 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.config_map import ConfigMap
 from coord._features.jobs import rules
-from coord._features.jobs.records import LOCK, NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
+from coord._features.jobs.records import NEWEST, RECORDS, RETRY_DELAYS, job_of, record_path
 from coord._features.jobs.rules import Period
 from coord._features.jobs.selection import select_records
 from coord._platform.logs import Log
 from coord._records.job_pause import is_pause_path
+from coord._records.names import job_lock
 from coord.errors import Conflict, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")
@@ -135,7 +136,7 @@ def only_host(caller: Caller) -> str | None:
 def _list(caller: Caller, period: Period, *, whole: bool) -> _JobEntries:
     """Return all records of the job, or a sample. The caller holds the job's lock, and so delays other calls."""
     # A client that has just started does not know the cluster time yet, but the answer about a lock includes it.
-    cluster_time = caller.view.lock(LOCK + period.name).time
+    cluster_time = caller.view.lock(job_lock(period.name)).time
 
     def entries(prefix: str, rows: list[tuple[str, KeyRecord]]) -> dict[str, Entry]:
         found = {}

@@ -20,7 +20,7 @@ from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.key_history import KeyHistory
 from coord._features.jobs.recorder import RunRecorder, record_cancellation
-from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, LOCK, RAN, RUNNING
+from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
 from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
@@ -29,8 +29,7 @@ from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
-from coord._records.job_items import set_of
-from coord._records.job_summary import key_lock
+from coord._records.names import job_lock, key_job, set_of
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -83,7 +82,7 @@ class JobInvocation:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
         #: The lock that the run holds exclusively.
-        self.lock_name = LOCK + (key_lock(period.name, period.key) if period.has_own_lock else period.name)
+        self.lock_name = job_lock(key_job(period.name, period.key) if period.has_own_lock else period.name)
         self.admission = Admission(caller, store, period, new_locks)
         self._new_locks = new_locks
         #: The value for `JobRun.outcome`, given the steps so far.
@@ -153,7 +152,7 @@ class JobInvocation:
         """
         awaited = [self.lock_name] if waits else []
         if self._period.has_own_lock:
-            awaited.append(LOCK + self._period.name)
+            awaited.append(job_lock(self._period.name))
         if timeout == -1 and any((lock, owner) in self._caller.jobs.executing for lock in awaited):
             raise AlreadyHeld(
                 f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
@@ -381,7 +380,7 @@ class JobInvocation:
             # Only a caller's process may end right after the run. Publishing immediately costs a quarter of a run.
             seconds = self._seconds()
             urgent = not self.is_in_background
-            loop.engine.counters.job_ran(LOCK + set_of(self._period.name), seconds, failed=failed, urgent=urgent)
+            loop.engine.counters.job_ran(job_lock(set_of(self._period.name)), seconds, failed=failed, urgent=urgent)
 
     def _keep_recording(self, failure: rules.Failure | None, transient: tuple[type[CoordError], ...]) -> None:
         """Record the result, and retry after `transient` errors. Raises LockLost if the attempt does not count."""

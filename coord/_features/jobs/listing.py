@@ -12,10 +12,11 @@ from coord._features.calls.config_writes import Entry
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
 from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import Attempt, ordered_attempts
-from coord._records.job_items import ANNOUNCED, SLOTS, item_of, set_of
-from coord._records.job_pause import Pause, is_pause_path, last_pauses, read_pause
+from coord._records.job_items import ANNOUNCED
+from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
 from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
 from coord._records.job_summary import INTERRUPTED
+from coord._records.names import item_of, set_of, slots_job
 from coord._records.schedule_summary import (
     declared_in,
     read_schedule,
@@ -124,7 +125,7 @@ def entries_of(store: JobStore, prefix: str, name: str) -> list[Entry]:
 
     def is_own(path: str) -> bool:
         # The prefix also matches the keys of a job such as NAME/part.
-        return path.rpartition("/!/" if is_pause_path(path) else "/")[0] == prefix + name
+        return paused_job(path) == name if is_pause_path(path) else path.rpartition("/")[0] == prefix + name
 
     return [entry for entry in store.entries(f"{prefix}{name}/") if is_own(entry.key)]
 
@@ -174,7 +175,7 @@ def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Recor
 
 
 def pauses_of(store: JobStore, name: str | None) -> list[Pause]:
-    items, host = store.items(RETRY_DELAYS if name is None else f"{RETRY_DELAYS}{name}/!/"), store.host
+    items, host = store.items(RETRY_DELAYS if name is None else marks_prefix(name)), store.host
     pauses = last_pauses(read_pause(path, value, host) for path, value in items)
     return [pause for pause in pauses.values() if _is_selected(pause.name, name)]
 
@@ -189,7 +190,8 @@ def overview_of(store: JobStore, name: str | None, runs: dict[str, JobRuns]) -> 
         store.warn(f"Paused and replaced schedules may be shown as overdue: {error}")
         pauses, serving = [], []
     if name is not None and any(one.name != name for one in stored):
-        runs = runs | {name + SLOTS: JobRuns([], store.holders(name + SLOTS).get(name + SLOTS))}
+        slots = slots_job(name)
+        runs = runs | {slots: JobRuns([], store.holders(slots).get(slots))}
     now = store.now()
     jobs = [job for one, its in runs.items() if (job := job_state(one, its.last(), its.holder, now))]
     schedules = summarize_schedules(without_parts(stored), jobs, now, pauses, serving)

@@ -35,7 +35,6 @@ from coord._features.jobs.records import (
     DONE,
     GIVEN_UP,
     KEEP_SECONDS,
-    LOCK,
     NOT_NOW,
     PAUSED,
     RECORDS,
@@ -55,8 +54,8 @@ from coord._features.locks.lock import Lock, check_delay, labelled, publishing
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
-from coord._records.job_items import SLOTS, SLOTS_LABEL
-from coord._records.job_summary import key_lock, summarize
+from coord._records.job_summary import summarize
+from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
 from coord.errors import ConfigurationError, CoordError
 
 if TYPE_CHECKING:
@@ -70,8 +69,6 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
-#: The metrics count the locks of all keys under one name.
-_KEY_LOCKS_LABEL = "once-key:*"
 
 _SKIP_REASONS = {
     DONE: "it has already completed",
@@ -293,18 +290,18 @@ class JobSettings:
         return JobInvocation(self.caller, store, period, history, self._time_limit, partial(self._new_locks, period))
 
     def new_slot(self, priority: int) -> Lock:
-        name = f"{LOCK}{self.name}{SLOTS}"
+        name = str(self.name)
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
-        return new(name, permits=self._slots, metric_label=f"{SLOTS_LABEL}{self.name}")
+        return new(job_lock(slots_job(name)), permits=self._slots, metric_label=slots_label(name))
 
     def _new_locks(self, period: Period, priority: int) -> list[Lock]:
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
         if self._slots:
-            return [self.new_slot(priority), labelled(new(LOCK + period.name), f"{LOCK}{self.name}")]
+            return [self.new_slot(priority), labelled(new(job_lock(period.name)), job_lock(set_of(period.name)))]
         if not period.has_own_lock:
-            return [publishing(new(LOCK + period.name), encode_value(period.key) if period.explicit else b"")]
-        own = new(LOCK + key_lock(period.name, period.key), metric_label=_KEY_LOCKS_LABEL)
-        return [new(LOCK + period.name, shared=True), own]
+            return [publishing(new(job_lock(period.name)), encode_value(period.key) if period.explicit else b"")]
+        own = new(job_lock(key_job(period.name, period.key)), metric_label=KEY_LOCKS_LABEL)
+        return [new(job_lock(period.name), shared=True), own]
 
     def prepare(self, function: Decorated, key: object, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> str:
         """Check the arguments of a call of a `once` job, and return the job's name. Raises TypeError."""

@@ -16,10 +16,11 @@ from coord._features.jobs.rules import Failure, Put
 from coord._features.jobs.sets.store import commit_for
 from coord._features.jobs.store import JobStore
 from coord._records.job_attempts import attempts_in
-from coord._records.job_items import COMPLETED, ITEM, item_of, timetable_path
+from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
 from coord._records.job_state import JobHolder, read_run
-from coord._records.job_summary import KEY_LOCK, TEXT_LENGTH_MAX, key_lock, record_path
+from coord._records.job_summary import TEXT_LENGTH_MAX, record_path
+from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job
 from coord._records.timetable import SCHEDULES
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError, CoordError
@@ -128,15 +129,15 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
         if key is None or (record is not None and record.run.summary.key == key):
             return name, holder, record
     # The name of a lock has only the digest of a long key.
-    known = {key_lock(name, one.run.summary.key): one.run.summary.key for one in records}
-    running = {known.get(lock, lock.partition(KEY_LOCK)[2]): lock for lock in holder.keys}
+    known = {key_job(name, one.run.summary.key): one.run.summary.key for one in records}
+    running = {known.get(lock, parse_job(lock).part): lock for lock in holder.keys}
     if key is None and len(running) > 1:
         raise CoordError(
             f"Job {name!r} is running for {len(running)} keys, including {', '.join(map(repr, list(running)[:5]))}. "
             "Nothing was changed. Select one with `coord job cancel NAME --run KEY`."
         )
     key = key or next(iter(running))
-    if (lock := running.get(key, key_lock(name, key))) not in holder.keys:
+    if (lock := running.get(key, key_job(name, key))) not in holder.keys:
         raise CoordError(f"Job {name!r} is not running for key {key!r}. Nothing was changed.")
     value, revision = store.read(path := record_path(name, key), False)
     run = read_run(path, value, revision)
@@ -164,11 +165,11 @@ def remove(store: JobStore, name: str) -> None:
     if job.set is not None:
         # The timetables go last, so that the set remains known if the removal has to be repeated.
         for prefix in (COMPLETED, NEWEST, RECORDS, RETRY_DELAYS, SCHEDULES):
-            entries += store.entries(prefix + name + ITEM)
+            entries += store.entries(prefix + items_prefix(name))
     if newest:
         _delete(store, name, NEWEST + name, newest)
     # The records and the pause go last, so that the job remains known if the removal has to be repeated.
-    for entry in sorted(entries, key=lambda entry: is_pause_path(entry.key) and ITEM not in entry.key):
+    for entry in sorted(entries, key=lambda entry: is_pause_path(entry.key) and not has_item(entry.key)):
         _delete(store, name, entry.key, entry.revision)
 
 

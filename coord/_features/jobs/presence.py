@@ -24,9 +24,9 @@ from coord._features.calls.config_writes import outcome
 from coord._features.followed import DENIED_SECONDS, RETRY_SECONDS, Backoff, value_of
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
-from coord._features.jobs.records import LOCK
 from coord._platform.logs import Log
 from coord._platform.threads import Task
+from coord._records.names import job_lock
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import serving_key, serving_owner
 from coord.errors import AuthenticationError, CoordError, ErrorKind, QuotaExceeded, kind_of
@@ -84,7 +84,7 @@ class HeldLocks:
             self._refused_until = self._loop.clock() + DENIED_SECONDS
             self._loop.post(partial(end, RETRY_SECONDS))
 
-        close = self._closers[name] = self._caller.view.observe(LOCK + name, on_change, on_refusal)
+        close = self._closers[name] = self._caller.view.observe(job_lock(name), on_change, on_refusal)
         return True
 
     def forget(self, name: str) -> None:

@@ -12,8 +12,8 @@ from coord._features.jobs import rules
 from coord._features.jobs.key_history import KeyHistory, KeyUse
 from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
-from coord._records.job_items import ITEM
 from coord._records.job_summary import job_of, number_in
+from coord._records.names import has_item
 from coord.errors import Conflict
 
 #: The fields of a record that stay the same from the start of an attempt until its end.
@@ -103,7 +103,7 @@ def record_cancellation(store: JobStore, path: str, started: dict[str, Any], fai
     conflicted = None
     while True:
         record, revision = store.read(path, True)
-        if not revision and ITEM not in path:  # an item's record is deleted with the item
+        if not revision and not has_item(path):  # an item's record is deleted with the item
             record = started  # the run has outlived its record's TTL
         if not isinstance(record, dict) or any(record.get(field) != started.get(field) for field in _IDENTITY):
             return

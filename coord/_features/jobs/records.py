@@ -12,14 +12,15 @@ from typing import Any
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
 from coord._platform.strings import plain
+from coord._records.job_pause import marks_prefix
 from coord._records.job_summary import DONE as DONE
 from coord._records.job_summary import FAILED as FAILED
-from coord._records.job_summary import LOCK as LOCK
 from coord._records.job_summary import PAUSED as PAUSED
 from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import RUNNING as RUNNING
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
+from coord._records.names import JOB, job_of_lock
 from coord.errors import ConfigurationError
 
 #: The values of `JobRun.outcome`, besides DONE and PAUSED.
@@ -60,7 +61,7 @@ def ended_paths(locks: Iterable[str]) -> list[str]:
 
     A frozen or partitioned holder cannot otherwise distinguish that from an outage, and would resume its run.
     """
-    return [f"{RETRY_DELAYS}{lock.removeprefix(LOCK)}/!/ended!" for lock in locks if lock.startswith(LOCK)]
+    return [f"{marks_prefix(job_of_lock(lock))}ended!" for lock in locks if lock.startswith(JOB)]
 
 
 def not_marked_warning(error: Exception) -> str:

@@ -17,12 +17,12 @@ from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.revocation import revoke
 from coord._features.config_map import ConfigMap, Transaction
 from coord._features.jobs.cleanup import commit_start, only_host
-from coord._features.jobs.records import LOCK
 from coord._features.jobs.rules import Period, Update
 from coord._features.jobs.selection import select_records
 from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
 from coord._records.job_state import JobHolder, holders_by_job
+from coord._records.names import job_lock, job_of_lock
 from coord._reporting.job_index import job_holder
 from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 
@@ -197,20 +197,20 @@ class CoordinatorStore:
 
     def holder(self, name: str) -> JobHolder | None:
         self.loop.check()
-        facts = self._caller.view.lock(LOCK + name, self._time_left())
+        facts = self._caller.view.lock(job_lock(name), self._time_left())
         if not facts.holders:
             return None
         return self.holders(name).get(name) if facts.holders[0].shared else job_holder(facts.holders[0], facts.time)
 
     def holders(self, prefix: str = "") -> dict[str, JobHolder]:
         self.loop.check()
-        locks = self._caller.view.locks(self._caller.view.lock_names(LOCK + prefix), self._time_left())
+        locks = self._caller.view.locks(self._caller.view.lock_names(job_lock(prefix)), self._time_left())
         return holders_by_job(
-            (name.removeprefix(LOCK), job_holder(hold, facts.time)) for name, facts in locks for hold in facts.holders
+            (job_of_lock(name), job_holder(hold, facts.time)) for name, facts in locks for hold in facts.holders
         )
 
     def revoke(self, name: str, session: int, token: int) -> bool:
-        return revoke(self._caller, LOCK + name, session, token)
+        return revoke(self._caller, job_lock(name), session, token)
 
     def _time_left(self) -> float | None:
         if self.deadline == math.inf:

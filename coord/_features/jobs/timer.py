@@ -42,7 +42,8 @@ from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
-from coord._records.job_items import ANNOUNCED, set_of
+from coord._records.job_items import ANNOUNCED
+from coord._records.names import set_of
 from coord._records.timetable import SERVING, period_key
 from coord._records.work import Work
 from coord.errors import CoordError

@@ -19,9 +19,9 @@ from coord._features.jobs.sets.store import completed_dues, find_item
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.successes import due_of
 from coord._records.job_attempts import Attempt, attempts_in
-from coord._records.job_items import item_of, set_of
 from coord._records.job_state import read_run
 from coord._records.job_summary import INTERRUPTED, text_in
+from coord._records.names import item_of, set_of
 from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.

@@ -23,8 +23,6 @@ from coord._client.lock_request import GRANTED, NEW, REFUSED, WAITING, LockReque
 from coord._client.view import HoldName, LockFacts
 from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.security.permissions import ELECTION as ELECTION
-from coord._consensus.security.permissions import UPDATE
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
 from coord._features import guesses
@@ -55,8 +53,7 @@ from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import copy_error
-from coord._records.job_summary import LOCK as JOB_PREFIX
-from coord._records.shard_summary import is_shard_lock
+from coord._records.names import ELECTION, LOCK_PREFIXES, NameKind, parse_lock
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -715,7 +712,7 @@ def gate_notice(caller: Caller) -> str:
 
 def _check_label(label: str) -> str:
     label = check_name(label, "metric_label", commands.LOCK_NAME_BYTES_MAX)
-    if label.startswith((ELECTION, JOB_PREFIX, UPDATE)) or is_shard_lock(label):
+    if label.startswith(LOCK_PREFIXES) and parse_lock(label).kind is not NameKind.LOCK:
         raise ConfigurationError(
             f"metric_label={label!r} is invalid. Its prefix identifies coord's own locks in the metrics. Use another "
             "prefix."

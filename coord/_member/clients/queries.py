@@ -54,7 +54,7 @@ from coord._member.registers import Registers
 from coord._member.report import Report
 from coord._member.state import ReplicaState
 from coord._member.status import MemberRow, ReplicaStatus
-from coord._records.job_summary import LOCK as JOB_LOCK
+from coord._records.names import JOB
 from coord._reporting.sessions import session_row
 from coord.errors import CoordError
 
@@ -346,7 +346,7 @@ class QueryService:
 
     def _lock(self, pending: _Pending, name: object) -> Reply:
         facts = queries.lock(self._replica, _text(name))
-        if pending.client.version == _ALIAS_VERSION and _text(name).startswith(JOB_LOCK):
+        if pending.client.version == _ALIAS_VERSION and _text(name).startswith(JOB):
             facts = facts._replace(holders=[hold._replace(token=hold.alias) for hold in facts.holders])
         delays = [(slot, *delay) for slot, delay in facts.delays.items()]
         return OK, (

@@ -4,9 +4,9 @@ import math
 
 import pytest
 
-from coord._records.job_items import SLOTS, item_job
 from coord._records.job_pause import Pause
 from coord._records.job_summary import JobSummary
+from coord._records.names import item_job, slots_job
 from coord._records.schedule_summary import StoredSchedule
 from coord._records.set_summary import TROUBLED_MAX, fold, summarize_sets
 from coord._reporting.facts import Facts
@@ -28,7 +28,7 @@ def run(name, after, state="running", failures=0):
 
 def problems(sets, now, serving=(("coord/serving/w", ["s/set"]),)):
     jobs = with_states({}, [], fold([], [], [], sets, now).schedules, serving, now, sets.values())
-    return [problem.kind for problem in work_problems(Facts(locks=Rows([{"name": "once:s" + SLOTS}], 1), jobs=jobs))]
+    return [problem.kind for problem in work_problems(Facts(locks=Rows([{"name": "once:s/!/slots"}], 1), jobs=jobs))]
 
 
 @pytest.mark.parametrize(
@@ -37,10 +37,10 @@ def problems(sets, now, serving=(("coord/serving/w", ["s/set"]),)):
         (item(), [], [], -1, "scheduled"),
         (item(), [], [], 29, "waiting"),
         (item(), [], [], 31, "overdue"),
-        (item(), [run("s" + SLOTS, 2900)], [], 3000, "waiting"),
-        (item(), [run("s" + SLOTS, 0)], [], 601, "overdue"),
-        (item(), [run("s" + SLOTS, 3600)], [], 3601, "overdue"),
-        (item(period=math.inf, grace=60), [run("s" + SLOTS, 60)], [], 61, "overdue"),
+        (item(), [run(slots_job("s"), 2900)], [], 3000, "waiting"),
+        (item(), [run(slots_job("s"), 0)], [], 601, "overdue"),
+        (item(), [run(slots_job("s"), 3600)], [], 3601, "overdue"),
+        (item(period=math.inf, grace=60), [run(slots_job("s"), 60)], [], 61, "overdue"),
         (item(), [run(A, 3000)], [], 4000, "running"),
         (item(), [run(A, 0, "failed", 1)], [], 1, "failing"),
         (item(), [run(A, 0, "failed", 1)], [Pause(A, "", "", 0, None, None)], 9000, "paused"),
@@ -66,5 +66,5 @@ def test_many_items_are_one_problem():
 
 
 def test_the_run_of_a_removed_item_leaves_no_entry():
-    jobs = [run(A, 0), run("s" + SLOTS, 0)]
+    jobs = [run(A, 0), run(slots_job("s"), 0)]
     assert not any(fold(jobs, [], [], summarize_sets([], jobs, [], DUE), DUE))

@@ -8,7 +8,8 @@ from coord._client.counters import Counters
 from coord._consensus.machine.records import KeyRecord
 from coord._consensus.machine.values import encode_value
 from coord._records import shard_layout
-from coord._records.shard_layout import StoredPlan, lock_name
+from coord._records.names import shard_lock
+from coord._records.shard_layout import StoredPlan
 from coord._records.shard_summary import ShardSummary, read_set, summarize_set
 from coord.metrics import names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
@@ -23,7 +24,7 @@ def rows(layout, assigned=None, workers=()):
 
 
 def summary(stored, holders, keys=0):
-    locks = {lock_name("mail", item): owner for item, owner in holders.items()}
+    locks = {shard_lock("mail", item): owner for item, owner in holders.items()}
     return summarize_set(read_set("mail", stored), locks, lambda prefix: keys)
 
 
@@ -54,7 +55,7 @@ def test_a_foreign_value_is_not_a_set(value):
 def test_items_are_added_up_and_take_no_names():
     counters = Counters()
     ledger = PerNameTotals(SimpleNamespace(counters=counters, patterns=()), names.MemoryNameStore())
-    planner, items = "election:shards:mail", [lock_name("mail", item) for item in range(1024)]
+    planner, items = "election:shards:mail", [shard_lock("mail", item) for item in range(1024)]
     held = [*items[:1000], planner, "shard:3"]
     for lock in held:
         counters.lock_granted(lock, 0.1)

@@ -13,7 +13,7 @@ import pytest
 import coord
 import coord.aio
 from aio.support import lose_session, one, run, soon
-from coord._features.locks.lock import ELECTION
+from coord._records.names import ELECTION
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -10,7 +10,8 @@ import pytest
 
 import coord
 from conformance.holds import sync
-from coord._records.job_items import COMPLETED, SLOTS, item_job
+from coord._records.job_items import COMPLETED
+from coord._records.names import item_job
 from schedules.outage import LONG_PERIOD
 from schedules.sets import FUTURE, HOUR, PAST, await_empty, item_keys
 from support.waiting import MAX_WAIT, until
@@ -34,7 +35,7 @@ def finish(name, other, started):
 
 
 def slots(coordinator, name):
-    return coordinator.lock(f"once:{name}{SLOTS}").describe()
+    return coordinator.lock(f"once:{name}/!/slots").describe()
 
 
 def test_set_edit_trigger_and_remove(here, name):

@@ -19,6 +19,7 @@ import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
 from coord._features.locks import blocks
+from coord._records.names import update_lock
 from support.waiting import MAX_WAIT, until
 from support.work import without_collections
 
@@ -232,7 +233,7 @@ def test_async_once(here, run):
 @pytest.mark.slow
 def test_a_contested_update(here):
     here.config._contested["count"] = float("inf")
-    name = coord._features.config_map._QUEUE + "count"
+    name = update_lock("count")
     check_every_line(here, name, partial(here.config.update, "count", lambda count: count + 1, default=0))
 
 

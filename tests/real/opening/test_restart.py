@@ -14,8 +14,8 @@ import pytest
 import coord
 from coord._backends.client import ClientBackend
 from coord._backends.shared import SharedBackend
-from coord._features.locks.lock import ELECTION
 from coord._process.coordinators import lifecycle
+from coord._records.names import ELECTION
 from opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
 
-from coord._records.job_items import ITEM
+from coord._records.names import has_item
 from schedules.outage import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 
@@ -16,7 +16,7 @@ HOUR = timedelta(hours=1)
 
 def item_keys(here):
     """Return all config keys that belong to an item."""
-    return [key for key, _ in here.config.items(linearizable=True) if ITEM in key]
+    return [key for key, _ in here.config.items(linearizable=True) if has_item(key)]
 
 
 def await_empty(reports):

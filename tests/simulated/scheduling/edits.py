@@ -12,8 +12,9 @@ import coord
 from coord._consensus.machine.config_store import ConfigStore
 from coord._consensus.machine.values import decode_value
 from coord._features.jobs.successes import due_of
-from coord._records.job_items import ITEM, timetable_path
+from coord._records.job_items import timetable_path
 from coord._records.job_summary import RECORDS, job_of
+from coord._records.names import has_item
 from coord._records.timetable import period_key, stored_timetable
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import NOON
@@ -158,4 +159,4 @@ class Edits:
         for item in ITEMS:
             handle.remove(item)
         site.group.run(2)
-        self._expect(not (left := [key for key in site.keys("coord/") if ITEM in key]), f"{left} were left behind")
+        self._expect(not (left := [key for key in site.keys("coord/") if has_item(key)]), f"{left} were left behind")

@@ -13,7 +13,7 @@ from coord._features.jobs.listing import find_job
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
 from coord._features.jobs.timer import TIMER
-from coord._records.job_items import ITEM
+from coord._records.names import has_item
 from scheduling.clients import ClientDeployment
 from scheduling.deployment import DAY, HOUR, NOON, Run
 from scheduling.edits import Edits, moment
@@ -50,7 +50,7 @@ def dues(site, item="a"):
 
 
 def item_keys(site):
-    return [key for key in site.keys("coord/") if ITEM in key]
+    return [key for key in site.keys("coord/") if has_item(key)]
 
 
 def most_at_once(site):
@@ -250,7 +250,7 @@ def test_jitter_spreads_the_items(single):
         items.set(item, 5)
     single.run_until(NOON + 9.5)
     assert [run.due for run in single.runs] == [NOON + 5] * 4
-    assert all(0 <= run.began - Jitter(f"set{ITEM}{run.name}", 4).start(run.due, None) < 0.15 for run in single.runs)
+    assert all(0 <= run.began - Jitter(f"set/!/item={run.name}", 4).start(run.due, None) < 0.15 for run in single.runs)
 
 
 def test_a_worker_whose_clock_is_behind_repeats_no_run(single):

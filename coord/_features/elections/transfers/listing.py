@@ -8,8 +8,7 @@ from typing import TypedDict
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.locks.lock import ELECTION
-from coord._records.shard_layout import PLANNER
+from coord._records.names import ELECTION, election_lock, election_of_lock, is_planner_lock
 
 
 class CandidateRow(TypedDict):
@@ -32,16 +31,16 @@ class ElectionRow(TypedDict):
 
 def list_elections(caller: Caller, name: str | None, timeout: float) -> list[ElectionRow]:
     """Return the election `name`, or all elections, omitting those of shard sets. Blocks, and raises CoordError."""
-    locks = caller.view.lock_names(ELECTION) if name is None else [ELECTION + name]
+    locks = caller.view.lock_names(ELECTION) if name is None else [election_lock(name)]
     rows = []
-    for lock, facts in caller.view.locks([lock for lock in locks if not lock.startswith(ELECTION + PLANNER)], timeout):
+    for lock, facts in caller.view.locks([lock for lock in locks if not is_planner_lock(lock)], timeout):
         leader = None
         for hold in facts.holders:
             seconds = max(0, facts.time - hold.granted_at) / NANOSECONDS
             leader = LeaderRow(owner=hold.owner, token=hold.token, held_s=seconds)
         candidates = [CandidateRow(owner=one.owner, request=one.request) for one in facts.queue]
         if facts.permits:
-            rows.append(ElectionRow(name=lock.removeprefix(ELECTION), leader=leader, candidates=candidates))
+            rows.append(ElectionRow(name=election_of_lock(lock), leader=leader, candidates=candidates))
     return rows
 
 

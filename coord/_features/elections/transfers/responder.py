@@ -12,8 +12,8 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.values import encode_value
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.followed import Followed, value_of
-from coord._features.locks.lock import ELECTION
 from coord._records.election_transfer import ACCEPTED, REFUSED, REPLACED, REQUESTED, TRANSFERS, Transfer, transfer_in
+from coord._records.names import election_lock
 from coord.errors import CoordError
 
 #: Why a leader refuses.
@@ -76,7 +76,7 @@ class _Responder:
         self.requests.stay_subscribed()
         for key, record in self.requests.items():
             election, _, token = key.removeprefix(TRANSFERS).rpartition("/")
-            incumbent = self.incumbents.get(ELECTION + election)
+            incumbent = self.incumbents.get(election_lock(election))
             transfer = transfer_in(value_of(record))
             if incumbent is None or transfer is None or not token.isdecimal():
                 continue

@@ -20,6 +20,7 @@ from coord._features.recipes.shards.ownership import Shard, ShardSettings
 from coord._features.recipes.shards.worker import Worker
 from coord._platform.callbacks import check_sync
 from coord._records import shard_layout as keys
+from coord._records.names import shard_lock
 from coord._records.shard_layout import ITEMS_MAX, Layout
 from coord.errors import ClosedError, ConfigurationError
 
@@ -107,7 +108,7 @@ class Shards:
         items = range(layout) if isinstance(layout, int) else caller.config_as_of(False, left()).keys(layout)
         owners: dict[Any, str | None] = dict.fromkeys(items)
         if stored is not None and stored.layout == layout:
-            locks = {keys.lock_name(self.name, item): item for item in items if item in stored.assigned}
+            locks = {shard_lock(self.name, item): item for item in items if item in stored.assigned}
             for lock, facts in caller.view.locks(list(locks), left()):
                 owners[locks[lock]] = shown(facts.holders[0].owner) if facts.holders else None
         if (worker := _HANDLES.get(caller).get(self.name, self)._worker) is not None:

@@ -20,7 +20,8 @@ from coord._features.work import WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
-from coord._records.shard_layout import Item, Layout, lock_name
+from coord._records.names import shard_lock
+from coord._records.shard_layout import Item, Layout
 from coord._records.work import Work
 from coord.errors import LeadershipLost
 
@@ -112,7 +113,7 @@ class ItemCandidate(WorkerCandidate):
 
     def __init__(self, caller: Caller, loop: Loop, worker: ItemWorker, item: Item) -> None:
         settings = worker.settings
-        super().__init__(caller, loop, lock_name(settings.name, item), settings, settings.lock_delay)
+        super().__init__(caller, loop, shard_lock(settings.name, item), settings, settings.lock_delay)
         self._worker, self._item = worker, item
 
     def is_unanswered(self) -> bool:

@@ -19,6 +19,7 @@ from coord._features.recipes.shards.ownership import ShardSettings, WorkerCandid
 from coord._features.recipes.shards.plan import plan
 from coord._platform.logs import Log
 from coord._records import shard_layout as keys
+from coord._records.names import planner_election, shard_locks_prefix
 from coord._records.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker
 from coord.errors import CoordError, LeadershipLost
 
@@ -45,7 +46,7 @@ class Planner(WorkerCandidate):
     def __init__(self, caller: Caller, loop: Loop, settings: ShardSettings, wake: Callable[[], None]) -> None:
         """Create a planner. Calling `wake` makes the worker call `next_command` again."""
         # No lock-delay, because each write requires the leadership.
-        super().__init__(caller, loop, keys.PLANNER + settings.name, settings, 0.0)
+        super().__init__(caller, loop, planner_election(settings.name), settings, 0.0)
         self._shards, self._wake = settings.name, wake
         self._workers: Sequence[StoredWorker] = ()
         self._first_change = self._stable_at = -math.inf
@@ -174,7 +175,7 @@ class Planner(WorkerCandidate):
         """Check whether all item locks are free. Runs on a separate thread, because the queries block."""
         loop, view, free = self._attached_loop, self._caller.view, False
         try:
-            locks = map(view.lock, view.lock_names(keys.lock_prefix(self._shards)))
+            locks = map(view.lock, view.lock_names(shard_locks_prefix(self._shards)))
             free = not any(lock.holders or lock.delays_left(False) for lock in locks)
         except CoordError as error:
             if loop.engine.failure is None and self.wanted:

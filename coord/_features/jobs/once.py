@@ -51,6 +51,7 @@ from coord._features.jobs.rules import Period, Trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.held_work import working_under
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
+from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
@@ -266,6 +267,7 @@ class JobSettings:
         self._history = KeyHistory()
         self._last_warning: object = None
         if isinstance(self.name, str):
+            warn_if_reserved(caller, "job", self.name)
             declare(caller, self.name)
 
     def new_run(
@@ -280,6 +282,8 @@ class JobSettings:
         """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
         passed the key."""
         name = check_name(name, "job", NAME_BYTES_MAX)
+        if callable(self.name):
+            warn_if_reserved(self.caller, "job", name)
         period = Period(name, check_key(key), explicit, self._attempts, self.retry, self._keep, self._backoff, trigger)
         period = period._replace(
             is_scheduled=self._is_scheduled, has_own_lock=self._lock_per_key, is_resumable=not function.takes("hold")

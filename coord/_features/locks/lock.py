@@ -48,6 +48,7 @@ from coord._features.locks.hold import (
     request_of,
 )
 from coord._features.locks.hold import Hold as Hold
+from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import Decorator
 from coord._platform.clock import clock
 from coord._platform.scopes import Scope, calling_frame
@@ -188,6 +189,8 @@ class Lock:
         self._caller = caller_of(coordinator)
         self._key = self._caller, name
         self._before_release: Callable[[str], None] | None = None
+        #: Whether the application chose the name, and it has one of coord's own prefixes.
+        self._may_be_reserved = False
         self._value = b""
         self._mutex = threading.RLock()
         self._pid = os.getpid()
@@ -316,6 +319,8 @@ class Lock:
         seconds = timeout_seconds(timeout, self._caller.default_timeout)
         if not blocking and timeout != -1:
             raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
+        if self._may_be_reserved:
+            warn_if_reserved(self._caller, "lock", self.name)
         waits = bool(blocking) and seconds != 0
         if not self._caller.is_deferred:
             self._caller.running_loop().check()
@@ -572,7 +577,8 @@ def locked(
         raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "wait", "skip" or "raise".')
     timeout_seconds(timeout, 0.0)
     # Checks the options now, and not at the first call.
-    Lock(caller, "unnamed" if callable(name) else name, **options)
+    checked = Lock(caller, "unnamed" if callable(name) else name, **options)
+    warn_if_reserved(caller, "lock", checked.name)
 
     def decorate(*arguments: Any, **keywords: Any) -> Any:
         fn = guesses.decorated_function(name, arguments, keywords)
@@ -640,7 +646,8 @@ def check_sequencer(
 
 
 def for_application(lock: Lock) -> Lock:
-    """Apply `BEFORE_RELEASE` to `lock`, and return the lock. coord's own locks do not use this function."""
+    """Apply `BEFORE_RELEASE` and the warning about reserved names to an application's `lock`, and return the lock."""
+    lock._may_be_reserved = lock.name.startswith(LOCK_PREFIXES)
     lock._before_release = BEFORE_RELEASE.get(lock._caller)
     return lock
 

@@ -1,0 +1,38 @@
+"""Warns about an application's name that coord would mistake for one of its own.
+
+Such a name is not rejected, because earlier releases accepted it.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from coord._features.calls.caller import Caller, CallerVar
+from coord._platform.logs import Log
+from coord._records.names import NameKind, parse_election, parse_job, parse_lock
+
+#: For each use of a name: its parser, the kind of an ordinary name, and the log.
+_USES = {
+    "lock": (parse_lock, NameKind.LOCK, Log("coord.locks")),
+    "job": (parse_job, NameKind.JOB, Log("coord.jobs")),
+    "election": (parse_election, NameKind.ELECTION, Log("coord.locks")),
+}
+#: By use and kind, because an application can compute any number of names.
+_WARNED: CallerVar[dict[tuple[str, NameKind], object]] = CallerVar(dict, per_run=False)
+
+
+def warn_if_reserved(caller: Caller, use: Literal["lock", "job", "election"], name: str) -> None:
+    """Log a warning if `name` is the coordinator's first reserved name of its kind. Never blocks."""
+    parse, ordinary, log = _USES[use]
+    kind = parse(name).kind
+    if kind is ordinary:
+        return
+    own = object()  # only one of several racing threads can store its object
+    if _WARNED.get(caller).setdefault((use, kind), own) is own:
+        log.warning(
+            "The %s name %r is reserved, because coord uses such a name for %s. The two would share a lock, and "
+            "listings and metrics may omit or misreport yours. Choose another name. Similar names are not logged.",
+            use,
+            name,
+            kind.value,
+        )

@@ -10,7 +10,7 @@ import math
 from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._platform.logs import Log
-from coord._records.names import ELECTION
+from coord._records.names import ELECTION, shown_lock
 
 _log = Log("coord.session")
 
@@ -36,7 +36,7 @@ class GateNotice:
         # Candidates wait anyway, and their leader may have kept its lock.
         self._has_warned = not lock.startswith(ELECTION)
         log = _log.warning if self._has_warned else _log.info
-        log("Lock %r cannot be granted yet. %s", lock, self.text(now))
+        log("Lock %s cannot be granted yet. %s", shown_lock(lock), self.text(now))
 
     def remaining(self, now: float) -> float:
         """Return the seconds for which lock grants are known to be delayed. Any thread may call this method."""

@@ -11,6 +11,7 @@ from coord._client.moved import moved
 from coord._consensus.machine import commands, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.security.permissions import not_allowed
+from coord._records.names import shown_lock
 from coord.errors import ConfigurationError, CoordError, QueueFull, QuotaExceeded
 
 #: Request states. LEAVING means that a release or cancellation is in flight.
@@ -205,20 +206,26 @@ def refusal(request: LockRequest, reply: replies.Reply) -> CoordError:
     status, name = reply[0], request.name
     if status == replies.PERMITS_DIFFER:
         return ConfigurationError(
-            f"Cannot acquire lock {name!r} with permits={request.permits}, because it is in use with "
+            f"Cannot acquire lock {shown_lock(name)} with permits={request.permits}, because it is in use with "
             f"permits={reply[1]}. Nothing was changed. Use the same number everywhere, or a different lock name."
         )
     if status == replies.QUEUE_FULL:
-        return QueueFull(f"Lock {name!r} already has {reply[1]} waiters (max_waiters). The request had no effect.")
+        return QueueFull(
+            f"Lock {shown_lock(name)} already has {reply[1]} waiters (max_waiters). The request had no effect."
+        )
     if too_long := ttl_refusal(reply):
-        return QuotaExceeded(f"The request for lock {name!r} was refused and had no effect. {too_long}")
+        return QuotaExceeded(f"The request for lock {shown_lock(name)} was refused and had no effect. {too_long}")
     if status == replies.QUOTA:
         _, option, limit = reply
-        return QuotaExceeded(f"lock {name!r} would exceed the limit max_{option}={limit}. Nothing was changed.")
+        return QuotaExceeded(
+            f"lock {shown_lock(name)} would exceed the limit max_{option}={limit}. Nothing was changed."
+        )
     if status == replies.NOT_ALLOWED:
         return not_allowed(reply[1])
     if to := replies.moved_to(reply):
         return moved(to)
     if replies.is_too_new(reply):
-        return CoordError(f"Cannot set a ttl on lock {name!r} until all members are upgraded. Nothing was changed.")
-    return CoordError(f"The group rejected the request for lock {name!r}: {reply}. Nothing was changed.")
+        return CoordError(
+            f"Cannot set a ttl on lock {shown_lock(name)} until all members are upgraded. Nothing was changed."
+        )
+    return CoordError(f"The group rejected the request for lock {shown_lock(name)}: {reply}. Nothing was changed.")

@@ -15,7 +15,7 @@ from coord._features.jobs.timer import TIMER
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
 from coord._process.shutdown import STOP_SECONDS, grace_seconds
-from coord._records.names import job_of_lock
+from coord._records.names import job_of_lock, shown_job
 
 _log = Log("coord.jobs")
 
@@ -122,7 +122,7 @@ def _awaited_jobs(caller: Caller) -> str:
     with jobs.condition:
         if threading.get_ident() in jobs.threads.values():
             return ""
-        return ", ".join(sorted(job_of_lock(lock) for lock, _ in jobs.executing))
+        return ", ".join(sorted(shown_job(job_of_lock(lock), quoted=False) for lock, _ in jobs.executing))
 
 
 def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float) -> tuple[bool, float]:

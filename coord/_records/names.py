@@ -210,3 +210,25 @@ def is_planner_lock(lock: str) -> bool:
 
 def is_slots_label(label: str) -> bool:
     return label.startswith(_SLOTS_LABEL)
+
+
+# -- messages
+
+
+def shown_job(job: str, *, quoted: bool = True) -> str:
+    """Return a job's name as the application knows it, such as `'mail'` or `'mail' (item 'eu')`."""
+    kind, name, part = parse_job(job)
+    show = repr if quoted else str
+    if kind is NameKind.ITEM:
+        return f"{show(name)} (item {part!r})"
+    if kind is NameKind.KEY:
+        return f"{show(name)} (key {part!r})"
+    return show(job)
+
+
+def shown_lock(lock: str) -> str:
+    """Return the words that follow "lock" in a message, such as `'migrations'` or `of job 'mail'`."""
+    if not lock.startswith(JOB):
+        return repr(lock)
+    kind, name, _ = parse_lock(lock)
+    return f"on a slot of schedule set {name!r}" if kind is NameKind.SLOTS else f"of job {shown_job(job_of_lock(lock))}"

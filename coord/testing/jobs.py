@@ -23,7 +23,7 @@ from coord._features.jobs.triggers import TRIGGERS
 from coord._features.work import WorkCall
 from coord._platform.threads import ReentrantEvent, wait_in_slices
 from coord._records.job_pause import read_pause
-from coord._records.names import item_of, set_of
+from coord._records.names import item_of, set_of, shown_job
 from coord._records.work import Work
 from coord.aio import coordinator as aio
 from coord.aio.bridge import spawn
@@ -73,14 +73,14 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
     result = spawn(partial(execute, schedule.job, run, call))
     result.add_done_callback(lambda _: ended.set())
     if not wait_in_slices(ended.wait, None if seconds == math.inf else seconds):
-        message = f"Job {name!r} is still running after {seconds:g} s. Pass a longer timeout."
+        message = f"Job {shown_job(name)} is still running after {seconds:g} s. Pass a longer timeout."
         raise with_kind(ErrorKind.STILL_RUNNING, OutcomeUnknown(message))
     if run.outcome == RAN and run.is_cancelled:
-        raise CoordError(f"Job {name!r} failed in {store.name}: it exceeded its time_limit or was cancelled.")
+        raise CoordError(f"Job {shown_job(name)} failed in {store.name}: it exceeded its time_limit or was cancelled.")
     if run.outcome == RAN and (failure := result.exception()) is not None:
-        raise CoordError(f"Job {name!r} failed in {store.name}: {failure!r}") from failure
+        raise CoordError(f"Job {shown_job(name)} failed in {store.name}: {failure!r}") from failure
     if result.result().outcome == BUSY:
-        raise CoordError(f"Job {name!r} was not run, because it is already running. Wait for that run.")
+        raise CoordError(f"Job {shown_job(name)} was not run, because it is already running. Wait for that run.")
     return schedule.report_manual_run(at, JobRun(run.outcome, run.key))
 
 
@@ -88,5 +88,5 @@ def _schedule_of(caller: Caller, name: str) -> Schedule:
     if not item_of(name):
         return DECLARED.get(caller)[name]
     if (definition := SETS.get(caller).get(set_of(name))) is None:
-        raise CoordError(f"Job {name!r} was not run, because this process has withdrawn its set.")
+        raise CoordError(f"Job {shown_job(name)} was not run, because this process has withdrawn its set.")
     return definition.item(name, find_item(CoordinatorStore(caller), name)[0])

@@ -39,6 +39,7 @@ from coord._consensus.machine.sessions import ENDING
 from coord._consensus.wire.client_messages import GONE, HELD, WAITING
 from coord._consensus.wire.frame import Identity
 from coord._platform.logs import Log
+from coord._records.names import shown_lock
 from coord.errors import CoordError, OutcomeUnknown, Unavailable, Unsupported
 from coord.options import Options
 from coord.transports.base import Arrival, PeerEvent
@@ -243,7 +244,12 @@ class EtcdEngine(EngineBase):
 
     def _log_lock_failure(self, name: str, error: CoordError) -> None:
         if self.failure is None:
-            _log.warning("%s: An etcd request for lock %r failed and will be retried: %s", self._loop.name, name, error)
+            _log.warning(
+                "%s: An etcd request for lock %s failed and will be retried: %s",
+                self._loop.name,
+                shown_lock(name),
+                error,
+            )
 
     # -- the writer
 

@@ -18,7 +18,7 @@ from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.calls.losses import report_loss
 from coord._platform.strings import plain
-from coord._records.names import ELECTION
+from coord._records.names import ELECTION, shown_lock
 from coord.errors import (
     Conflict,
     CoordError,
@@ -159,7 +159,9 @@ def outcome(reply: Any, config: ConfigReader) -> tuple[int, int, int]:
     if status == replies.HOLD_GONE:
         report_loss()
         lost = LeadershipLost if reply[1].startswith(ELECTION) else LockLost
-        raise lost(f"the transaction requires lock {reply[1]!r}, which is no longer held; nothing was changed")
+        raise lost(
+            f"the transaction requires lock {shown_lock(reply[1])}, which is no longer held; nothing was changed"
+        )
     if id := replies.intent_in(reply):
         raise Unavailable(
             f"{reply[1]!r} is held by transaction {id}, which is not decided yet; nothing was changed. Try again, or "

@@ -25,7 +25,7 @@ from coord._features.locks.lock import Lock, abandon, gate_notice
 from coord._member.replica import Replica
 from coord._platform.logs import Log
 from coord._records.job_state import read_run
-from coord._records.names import job_lock
+from coord._records.names import job_lock, shown_job
 from coord.errors import CoordError, Unavailable
 
 _log = Log("coord.jobs")
@@ -112,7 +112,7 @@ class Admission:
             hold = (yield self._wait_for(lock)) if waits else (yield from self._try(lock))
             if hold is None:
                 if notice := gate_notice(self._caller):
-                    raise Unavailable(f"Job {self._period.name!r} was not started. {notice}")
+                    raise Unavailable(f"Job {shown_job(self._period.name)} was not started. {notice}")
                 if not holds and self._period.explicit and not self._period.is_scheduled:
                     yield self._warn_if_dropped
                 return []
@@ -160,10 +160,10 @@ class Admission:
             if self._is_key_handled():
                 return
         _log.warning(
-            "Job %r was not run for key %r, because the lock that all of its keys share was in use. This key will "
+            "Job %s was not run for key %r, because the lock that all of its keys share was in use. This key will "
             "not run unless you call the job again. To run different keys in parallel, pass lock_per_key=True in all "
             "workers.",
-            self._period.name,
+            shown_job(self._period.name),
             self._period.key,
         )
 

@@ -23,7 +23,7 @@ from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
 from coord._process.server import recycling_postponed
-from coord._records.names import item_of, set_of
+from coord._records.names import item_of, set_of, shown_job
 from coord._records.work import Work
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
 
@@ -217,7 +217,9 @@ class ScheduleCheck:
         elif obstacle == GIVEN_UP or (obstacle in (None, RESTING) and plan.is_missed()):
             reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
             if not schedule.is_item or self._timer.is_unreported((set_of(schedule.name), reason)):
-                _log.warning("Schedule %r: the run for %s was abandoned, because %s.", schedule.name, run.key, reason)
+                _log.warning(
+                    "Schedule %s: the run for %s was abandoned, because %s.", shown_job(schedule.name), run.key, reason
+                )
         elif obstacle is None:
             return None
         else:

@@ -21,7 +21,7 @@ from coord._features.jobs.rules import Period
 from coord._features.jobs.selection import select_records
 from coord._platform.logs import Log
 from coord._records.job_pause import is_pause_path
-from coord._records.names import job_lock
+from coord._records.names import job_lock, shown_job
 from coord.errors import Conflict, CoordError, QuotaExceeded
 
 _log = Log("coord.jobs")
@@ -60,16 +60,16 @@ def commit_start(caller: Caller, period: Period, commit: Callable[[], T], *, in_
     try:
         _clean_up(caller, period, full=False, by_clock=not in_batch)
     except CoordError as error:
-        _log.warning("Could not delete the old records of job %r: %s", period.name, error)
+        _log.warning("Could not delete the old records of job %s: %s", shown_job(period.name), error)
     while True:
         try:
             return commit()
         except QuotaExceeded as error:
             if not _clean_up(caller, period, full=True):
                 raise QuotaExceeded(
-                    f"Job {period.name!r} was not started, because there is no room for its record: {error}. The job "
-                    "has no old records left that can be deleted. Lower its `keep` setting, use fewer job names, or "
-                    "raise the limit."
+                    f"Job {shown_job(period.name)} was not started, because there is no room for its record: {error}. "
+                    "The job has no old records left that can be deleted. Lower its `keep` setting, use fewer job "
+                    "names, or raise the limit."
                 ) from None
 
 

@@ -18,6 +18,7 @@ from coord._features.config_map import ConfigMap
 from coord._features.jobs import operations, successes, triggers
 from coord._features.jobs.records import DONE, RAN, JobRun, check_due, timestamp
 from coord._features.jobs.store import CoordinatorStore
+from coord._records.names import shown_job
 from coord._records.timetable import Timetable
 from coord.errors import CoordError
 
@@ -89,5 +90,5 @@ def trigger_job(
     key, attempt = triggers.trigger(store, name, store.name, check_due(name, due), bool(again), seconds)
     if attempt is not None and attempt.state != DONE:
         details = attempt.error or "its worker died or lost the lock"
-        raise CoordError(f"Job {name!r} failed in {attempt.worker}: {details}\n{attempt.traceback}".rstrip())
+        raise CoordError(f"Job {shown_job(name)} failed in {attempt.worker}: {details}\n{attempt.traceback}".rstrip())
     return JobRun(DONE if attempt is None else RAN, key)

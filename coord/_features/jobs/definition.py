@@ -21,6 +21,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
 from coord._records.job_summary import summarize
+from coord._records.names import shown_job
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import SCHEDULES, SERVING, Timetable, period_key
 from coord.errors import ConfigurationError, Conflict, CoordError
@@ -156,7 +157,7 @@ class Schedule:
         due = self.timetable.latest(requested) if requested >= 0 else None
         if due is None or (moment is not None and due != requested):
             advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
-            raise ValueError(f"{moment or 'Now'} is not a due time of schedule {self.name!r}. {advice}")
+            raise ValueError(f"{moment or 'Now'} is not a due time of schedule {shown_job(self.name)}. {advice}")
         # A backfill does not become the job's current period.
         return due, self.job.new_run(
             self.function, self.name, period_key(due), due != self.timetable.latest(now), store, trigger
@@ -171,7 +172,9 @@ class Schedule:
             try:
                 self.complete(CoordinatorStore(self.caller), due, ran=False)
             except CoordError as error:
-                _log.warning("Schedule %r may be reported as overdue although it has run: %s", self.name, error)
+                _log.warning(
+                    "Schedule %s may be reported as overdue although it has run: %s", shown_job(self.name), error
+                )
         return report
 
     def complete(self, store: CoordinatorStore, due: float, *, ran: bool, is_recorded: bool = False) -> None:
@@ -211,9 +214,9 @@ class Schedule:
         if (last := summarize(path, config.get(path))) is None or last.state != DONE or newest <= period_key(previous):
             return False
         _log.warning(
-            "Schedule %r skips its missed run for %s, because the job ran for %s under another schedule. To run it "
+            "Schedule %s skips its missed run for %s, because the job ran for %s under another schedule. To run it "
             "anyway, use `coord job run`.",
-            *(self.name, period_key(due), newest),
+            *(shown_job(self.name), period_key(due), newest),
         )
         return True
 

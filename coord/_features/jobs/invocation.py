@@ -29,7 +29,7 @@ from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
-from coord._records.names import job_lock, key_job, set_of
+from coord._records.names import job_lock, key_job, set_of, shown_job
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -81,6 +81,7 @@ class JobInvocation:
     ) -> None:
         """Create a run. `history` holds the period keys that the job's key function returned earlier."""
         self.key = period.key
+        self._shown_name = shown_job(period.name)
         #: The lock that the run holds exclusively.
         self.lock_name = job_lock(key_job(period.name, period.key) if period.has_own_lock else period.name)
         self.admission = Admission(caller, store, period, new_locks)
@@ -155,7 +156,7 @@ class JobInvocation:
             awaited.append(job_lock(self._period.name))
         if timeout == -1 and any((lock, owner) in self._caller.jobs.executing for lock in awaited):
             raise AlreadyHeld(
-                f"Job {self._period.name!r} was called from its own function, and would wait for itself. A job runs "
+                f"Job {self._shown_name} was called from its own function, and would wait for itself. A job runs "
                 "one period at a time. Run the other period after this run has finished."
             )
 
@@ -170,7 +171,7 @@ class JobInvocation:
         self._jobs = self._caller.jobs
         with self._jobs.condition:
             if self._jobs.stopping:
-                raise ClosedError(f"Job {self._period.name!r} was not started, because the coordinator is stopping.")
+                raise ClosedError(f"Job {self._shown_name} was not started, because the coordinator is stopping.")
             self._thread = threading.get_ident()
             self._jobs.threads[self] = self._thread
             self._jobs.executing.add((self.lock_name, owner))
@@ -198,7 +199,7 @@ class JobInvocation:
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
-                _log.info("Job %r started attempt %d for period %r.", self._period.name, self._attempt, self.key)
+                _log.info("Job %s started attempt %d for period %r.", self._shown_name, self._attempt, self.key)
                 self.holds.watch(self._recorder.record, self._on_revoked)
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
@@ -263,8 +264,8 @@ class JobInvocation:
         # As a float, the attempt number does not exempt the message from the limit on repeats.
         _log.failure(
             error,
-            "Schedule %r: the run for %s %s. This was attempt %.0f, which took %.3f s. %s",
-            *(self._period.name, self.key, ending or "failed", float(self._attempt), self._seconds()),
+            "Schedule %s: the run for %s %s. This was attempt %.0f, which took %.3f s. %s",
+            *(self._shown_name, self.key, ending or "failed", float(self._attempt), self._seconds()),
             self._outlook(is_recorded=self.holds.may_resume or self.holds.hold.held()),
         )
 
@@ -294,8 +295,8 @@ class JobInvocation:
 
     def _report_revocation(self) -> None:
         _log.warning(
-            "Job %r was cancelled in period %r. This was attempt %d, which took %.3f s. %s",
-            *(self._period.name, self.key, self._attempt, self._seconds(), self._outlook()),
+            "Job %s was cancelled in period %r. This was attempt %d, which took %.3f s. %s",
+            *(self._shown_name, self.key, self._attempt, self._seconds(), self._outlook()),
         )
         if self._seconds() >= self._period.ttl:  # the command may not have found a record
             self._record_cancellation(rules.Failure("cancelled"))
@@ -312,7 +313,7 @@ class JobInvocation:
 
     def _exceed_limit(self) -> None:
         self._cancellation = recorded = self._store.loop.event()
-        stack, name = stack_of(self._thread or NO_THREAD, self.coroutine()), self._period.name
+        stack = stack_of(self._thread or NO_THREAD, self.coroutine())
         if not self._end_lock.acquire(blocking=False):
             recorded.set()
             return
@@ -321,8 +322,8 @@ class JobInvocation:
             self.move_to(NO_THREAD)
             self._count_run(failed=True)
             _log.error(
-                "Job %r %s in period %r, and was cancelled. This was attempt %.0f. %s",
-                *(name, failure.error, self.key, float(self._attempt), self._outlook()),
+                "Job %s %s in period %r, and was cancelled. This was attempt %.0f. %s",
+                *(self._shown_name, failure.error, self.key, float(self._attempt), self._outlook()),
                 stack=stack,
             )
             self.holds.revoke()
@@ -337,7 +338,7 @@ class JobInvocation:
         try:
             record_cancellation(self._store, self._period.path, self._recorder.record, failure)
         except CoordError as problem:
-            _log.warning("Job %r was cancelled, but that could not be recorded: %s", self._period.name, problem)
+            _log.warning("Job %s was cancelled, but that could not be recorded: %s", self._shown_name, problem)
 
     @property
     def _attempt(self) -> int:
@@ -361,14 +362,14 @@ class JobInvocation:
         return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
 
     def _log_result(self, error: BaseException | None) -> None:
-        name = self._period.name
+        name = self._shown_name
         if error is None:
             _log.info(
-                "Job %r completed attempt %d for period %r in %.3f s.", name, self._attempt, self.key, self._seconds()
+                "Job %s completed attempt %d for period %r in %.3f s.", name, self._attempt, self.key, self._seconds()
             )
         elif not self._is_logged:
             _log.info(
-                "Job %r failed attempt %d for period %r after %.3f s with %s. %s",
+                "Job %s failed attempt %d for period %r after %.3f s with %s. %s",
                 *(name, self._attempt, self.key, self._seconds(), shortened(describe(error), ERROR_LENGTH_MAX)),
                 self._outlook(is_recorded=self.holds.hold.held()),
             )
@@ -396,8 +397,8 @@ class JobInvocation:
                 return
             except transient as problem:
                 _log.warning(
-                    "Job %r has ended for period %r, but its result does not count until it is recorded. Retrying: %s",
-                    self._period.name,
+                    "Job %s has ended for period %r, but its result does not count until it is recorded. Retrying: %s",
+                    self._shown_name,
                     self.key,
                     problem,
                 )
@@ -413,9 +414,9 @@ class JobInvocation:
     def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
             _log.warning(
-                "Job %r called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
+                "Job %s called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
                 "the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
-                self._period.name,
+                self._shown_name,
                 self.key,
             )
         failure = rules.Failure(describe(error), traceback_of(error))
@@ -426,8 +427,8 @@ class JobInvocation:
                 self._record_end(failure, self._store.now())
         except CoordError as problem:
             _log.warning(
-                "Job %r failed for period %r, and the failure could not be recorded: %s",
-                self._period.name,
+                "Job %s failed for period %r, and the failure could not be recorded: %s",
+                self._shown_name,
                 self.key,
                 problem,
             )

@@ -20,7 +20,7 @@ from coord._records.job_items import COMPLETED, timetable_path
 from coord._records.job_pause import Pause, expired_pause_path, is_pause_path, pause_path, read_pause
 from coord._records.job_state import JobHolder, read_run
 from coord._records.job_summary import TEXT_LENGTH_MAX, record_path
-from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job
+from coord._records.names import has_item, item_of, items_prefix, key_job, parse_job, shown_job
 from coord._records.timetable import SCHEDULES
 from coord._reporting.job_status import JobStatus
 from coord.errors import ConfigurationError, CoordError
@@ -58,7 +58,8 @@ def pause(store: JobStore, name: str, by: str, duration: float | None, reason: s
     with suppress(*store.errors):  # the pause has taken effect, so the call must not fail
         if evidence := _older_workers(store, name):
             store.warn(
-                f"Workers of coord 0.2.0 or earlier ignore the pause of {name!r}. {evidence} Stop or upgrade them."
+                f"Workers of coord 0.2.0 or earlier ignore the pause of {shown_job(name)}. {evidence} Stop or upgrade "
+                "them."
             )
     return paused
 
@@ -113,7 +114,9 @@ def cancel(store: JobStore, name: str, by: str, key: str | None = None) -> Cance
         errors = {one.number: one.error for one in attempts_in(record.path, store.read(record.path, True)[0])}
         is_cancelled = errors.get(record.run.summary.tries, "").startswith(_CANCELLED)
     if not is_cancelled:
-        raise CoordError(f"The run of job {name!r} ended before it was cancelled. `coord job show` has its result.")
+        raise CoordError(
+            f"The run of job {shown_job(name)} ended before it was cancelled. `coord job show` has its result."
+        )
     return Cancelled(holder.owner, record and record.run.summary.key)
 
 
@@ -123,7 +126,7 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
     records = _history(store, name)
     if (holder := store.holder(name)) is None:
         refuse_set(find_job(store, name), "cancel")
-        raise CoordError(f"Job {name!r} is not running. Nothing was changed.")
+        raise CoordError(f"Job {shown_job(name)} is not running. Nothing was changed.")
     if not holder.keys:
         record = records[-1] if records and records[-1].run.belongs_to(holder) else None
         if key is None or (record is not None and record.run.summary.key == key):
@@ -133,12 +136,13 @@ def _find_run(store: JobStore, name: str, key: str | None) -> tuple[str, JobHold
     running = {known.get(lock, parse_job(lock).part): lock for lock in holder.keys}
     if key is None and len(running) > 1:
         raise CoordError(
-            f"Job {name!r} is running for {len(running)} keys, including {', '.join(map(repr, list(running)[:5]))}. "
-            "Nothing was changed. Select one with `coord job cancel NAME --run KEY`."
+            f"Job {shown_job(name)} is running for {len(running)} keys, including "
+            f"{', '.join(map(repr, list(running)[:5]))}. Nothing was changed. Select one with `coord job cancel NAME "
+            "--run KEY`."
         )
     key = key or next(iter(running))
     if (lock := running.get(key, key_job(name, key))) not in holder.keys:
-        raise CoordError(f"Job {name!r} is not running for key {key!r}. Nothing was changed.")
+        raise CoordError(f"Job {shown_job(name)} is not running for key {key!r}. Nothing was changed.")
     value, revision = store.read(path := record_path(name, key), False)
     run = read_run(path, value, revision)
     return lock, holder.keys[lock], Record(run, path, value) if run is not None and run.belongs_to(holder) else None
@@ -154,14 +158,18 @@ def remove(store: JobStore, name: str) -> None:
     job = find_job(store, name)
     if job.workers:
         raise CoordError(
-            f"Job {name!r} was not removed, because these workers still declare it: {', '.join(job.workers[:5])}. "
-            "Remove the schedule from the code and deploy first. To stop the job until then, pause it."
-            + (" To remove one item, pass --item." if job.set else "")
+            f"Job {shown_job(name)} was not removed, because these workers still declare it: "
+            f"{', '.join(job.workers[:5])}. Remove the schedule from the code and deploy first. To stop the job until "
+            "then, pause it." + (" To remove one item, pass --item." if job.set else "")
         )
     if (job.summary and job.summary.state == RUNNING) or (job.set and job.set.counts[RUNNING]):
-        raise CoordError(f"Job {name!r} was not removed, because it is running. Wait for the run, or cancel it.")
+        raise CoordError(
+            f"Job {shown_job(name)} was not removed, because it is running. Wait for the run, or cancel it."
+        )
     if evidence := _older_workers(store, name):
-        store.warn(f"A worker of coord 0.2.0 may still declare {name!r}, and would create it again. {evidence}")
+        store.warn(
+            f"A worker of coord 0.2.0 may still declare {shown_job(name)}, and would create it again. {evidence}"
+        )
     if job.set is not None:
         # The timetables go last, so that the set remains known if the removal has to be repeated.
         for prefix in (COMPLETED, NEWEST, RECORDS, RETRY_DELAYS, SCHEDULES):
@@ -195,6 +203,6 @@ def _delete(store: JobStore, name: str, path: str, revision: int) -> None:
             raise
         if current:
             raise CoordError(
-                f"Job {name!r} was not removed completely, because it is still in use: {path} has just changed. Stop "
-                "the processes that run the job, and repeat the command."
+                f"Job {shown_job(name)} was not removed completely, because it is still in use: {path} has just "
+                "changed. Stop the processes that run the job, and repeat the command."
             ) from error

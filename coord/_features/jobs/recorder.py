@@ -13,7 +13,7 @@ from coord._features.jobs.key_history import KeyHistory, KeyUse
 from coord._features.jobs.records import FAILED, NEWEST, RAN, RESTING, RETRY_SECONDS
 from coord._features.jobs.store import JobStore
 from coord._records.job_summary import job_of, number_in
-from coord._records.names import has_item
+from coord._records.names import has_item, shown_job
 from coord.errors import Conflict
 
 #: The fields of a record that stay the same from the start of an attempt until its end.
@@ -56,9 +56,9 @@ class RunRecorder:
                 conflicted = start.update.revisions
         if start.record["state"] == FAILED:
             store.warn(
-                f"Job {period.name!r} was interrupted {start.record['crashes']} times in period {period.key!r}, most "
-                f"recently in {start.record['by']}. The job may be crashing its process, for example by running out of "
-                f"memory. The next attempt can start in {start.record['retry']:g} s."
+                f"Job {shown_job(period.name)} was interrupted {start.record['crashes']} times in period "
+                f"{period.key!r}, most recently in {start.record['by']}. The job may be crashing its process, for "
+                f"example by running out of memory. The next attempt can start in {start.record['retry']:g} s."
             )
             return RESTING
         self.record = start.record

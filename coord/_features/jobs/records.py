@@ -20,7 +20,7 @@ from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import RUNNING as RUNNING
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
-from coord._records.names import JOB, job_of_lock
+from coord._records.names import JOB, job_of_lock, shown_job
 from coord.errors import ConfigurationError
 
 #: The values of `JobRun.outcome`, besides DONE and PAUSED.
@@ -96,7 +96,7 @@ def check_flag(what: str, value: object) -> bool:
 def check_due(name: str, due: object) -> datetime | None:
     """Return the `due` argument for the schedule `name`. Raises TypeError or ValueError if it is invalid."""
     if due is not None and not isinstance(due, datetime):
-        raise TypeError(f"due={due!r:.100} is not a datetime. Pass a time when {name!r} is due.")
+        raise TypeError(f"due={due!r:.100} is not a datetime. Pass a time when {shown_job(name)} is due.")
     if due is not None and due.utcoffset() is None:
         raise ValueError(f"due={due} has no time zone. Pass an aware datetime.")
     return due

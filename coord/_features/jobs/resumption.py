@@ -36,6 +36,7 @@ from coord._features.locks.hold import (
 )
 from coord._features.locks.lock import Lock, new_request
 from coord._platform.logs import Log
+from coord._records.names import shown_job
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 
 _log = Log("coord.jobs")
@@ -148,9 +149,9 @@ class RunHolds:
             self.first.check()  # its error has the reason
         lose_stopped(self.first)
         raise LockLost(
-            f"The run of job {self._period.name!r} for period {self._period.key!r} does not count. Its function saw a "
-            "lost lock, leadership or session during an outage, a pause or a shutdown, so it may have returned early. "
-            "The period can run again if it has attempts left."
+            f"The run of job {shown_job(self._period.name)} for period {self._period.key!r} does not count. Its "
+            "function saw a lost lock, leadership or session during an outage, a pause or a shutdown, so it may have "
+            "returned early. The period can run again if it has attempts left."
         )
 
     def pause(self) -> None:
@@ -181,7 +182,9 @@ class RunHolds:
                 hold.release()
         except CoordError as error:
             if not isinstance(error, NotHeld):  # a loss has its own message
-                _log.info("Could not confirm that the lock of job %r was released: %s", self._period.name, error)
+                _log.info(
+                    "Could not confirm that the lock of job %s was released: %s", shown_job(self._period.name), error
+                )
             self.give_up()
 
     def resume(self) -> None:
@@ -214,11 +217,11 @@ class RunHolds:
             if holds is self._latest and self.state is HoldState.REGAINING:
                 self._store.holds = holds
                 _log.warning(
-                    "Job %r has its lock again, and the result of its run for period %r counts. A return counts as a "
+                    "Job %s has its lock again, and the result of its run for period %r counts. A return counts as a "
                     "success, even if the function stopped early for a reason that coord cannot see: the application's "
                     "own flag, a check on another thread, a config key, or an error that the function caught. Give "
                     "such a function a `hold` parameter and check that hold, so that an interrupted run is repeated.",
-                    period.name,
+                    shown_job(period.name),
                     period.key,
                 )
 
@@ -227,7 +230,9 @@ class RunHolds:
             self.give_up()
             if not self.is_recorded:
                 period = self._period
-                _log.warning("The run of job %r for period %r does not count, as %s.", period.name, period.key, reason)
+                _log.warning(
+                    "The run of job %s for period %r does not count, as %s.", shown_job(period.name), period.key, reason
+                )
 
     def _forfeit(self) -> None:
         """End the attempt without a result."""

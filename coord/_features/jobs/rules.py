@@ -35,6 +35,7 @@ from coord._records.job_attempts import (
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import number_in, summarize
+from coord._records.names import shown_job
 
 if TYPE_CHECKING:
     from coord._features.calls.config_writes import Entry
@@ -201,9 +202,9 @@ def check(period: Period, read: Read, now: float, key_use: KeyUse = KeyUse.NEW) 
 def key_reused_warning(period: Period) -> str:
     """Return the warning to log when a job reuses an earlier period key."""
     return (
-        f"Job {period.name!r} was not run, because its period key {period.key!r} was reused after a different key. The "
-        f"earlier record will expire within {period.ttl:g} s. Use period keys that never repeat, for example by "
-        "including the full date."
+        f"Job {shown_job(period.name)} was not run, because its period key {period.key!r} was reused after a different "
+        f"key. The earlier record will expire within {period.ttl:g} s. Use period keys that never repeat, for example "
+        "by including the full date."
     )
 
 

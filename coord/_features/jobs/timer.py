@@ -43,7 +43,7 @@ from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
 from coord._records.job_items import ANNOUNCED
-from coord._records.names import set_of
+from coord._records.names import set_of, shown_job
 from coord._records.timetable import SERVING, period_key
 from coord._records.work import Work
 from coord.errors import CoordError
@@ -563,8 +563,8 @@ class Timer:
         for name, following in self._running.items():
             if self._now > following + _REPORT_SECONDS and self.is_unreported((name, "long run")):
                 _log.warning(
-                    "Schedule %r cannot start its run for %s, because an earlier run is still running in this process. "
+                    "Schedule %s cannot start its run for %s, because an earlier run is still running in this process. "
                     "If that run hangs, use `coord job cancel`, and set a time_limit.",
-                    name,
+                    shown_job(name),
                     period_key(following),
                 )

@@ -21,7 +21,7 @@ from coord._features.jobs.successes import due_of
 from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_state import read_run
 from coord._records.job_summary import INTERRUPTED, text_in
-from coord._records.names import item_of, set_of
+from coord._records.names import item_of, set_of, shown_job
 from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
@@ -56,8 +56,8 @@ def trigger(
     while set_of(name) not in serving_workers(store):
         if store.clock() >= started_at + min(seconds, _ANNOUNCE_SECONDS):
             raise CoordError(
-                f"Job {name!r} was not run, because no live worker declares it as a schedule. Start a worker that "
-                "serves it. Workers of coord 0.2.0 cannot be asked, and a `once` job runs only when it is called."
+                f"Job {shown_job(name)} was not run, because no live worker declares it as a schedule. Start a worker "
+                "that serves it. Workers of coord 0.2.0 cannot be asked, and a `once` job runs only when it is called."
             )
         store.sleep(_POLL_SECONDS)
     request = {"by": by, "due": "" if due is None else due.isoformat(), "again": again}
@@ -87,21 +87,25 @@ def _request(store: JobStore, name: str, request: dict[str, Any], deadline: floa
                 # A worker has answered just now, or the member is restarting.
                 if store.clock() >= deadline + WITHDRAW_SECONDS:
                     raise OutcomeUnknown(
-                        f"The request to run job {name!r} could not be withdrawn, so the job may still run. "
+                        f"The request to run job {shown_job(name)} could not be withdrawn, so the job may still run. "
                         "Check `coord job show`."
                     ) from error
             else:
                 if is_late:
-                    raise OutcomeUnknown(f"The request to run job {name!r} has expired. Check `coord job show`.")
+                    raise OutcomeUnknown(
+                        f"The request to run job {shown_job(name)} has expired. Check `coord job show`."
+                    )
     finally:
         with suppress(*store.errors):  # it expires anyway
             store.delete(path)
     if (holder := store.holder(name)) is not None:
         raise CoordError(
-            f"Job {name!r} was not run, because it is running in {holder.owner}. Wait, or cancel that run."
+            f"Job {shown_job(name)} was not run, because it is running in {holder.owner}. Wait, or cancel that run."
         )
     slots = " Its set may have max_running runs already." if item_of(name) else ""
-    raise CoordError(f"Job {name!r} was not run, because no worker started it in time.{slots} Check the workers' logs.")
+    raise CoordError(
+        f"Job {shown_job(name)} was not run, because no worker started it in time.{slots} Check the workers' logs."
+    )
 
 
 def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: float) -> Attempt:
@@ -141,4 +145,6 @@ def _wait_for_end(store: JobStore, name: str, key: str, number: int, deadline: f
 
 
 def _unknown_result(name: str, why: str) -> OutcomeUnknown:
-    return OutcomeUnknown(f"Job {name!r} has started, but its result is unknown: {why}. Check `coord job show`.")
+    return OutcomeUnknown(
+        f"Job {shown_job(name)} has started, but its result is unknown: {why}. Check `coord job show`."
+    )

@@ -23,6 +23,7 @@ from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord._process.server import admits_run, is_due_for_recycling
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
+from coord._records.names import shown_job
 from coord._records.timetable import period_key
 
 _log = Log("coord.jobs")
@@ -146,7 +147,10 @@ class Turn:
         for path in map(pause_path, pause_scopes(name)):
             if (pause := read_pause(path, value_of(delays.get(path)), host)) is not None and pause.is_active(now):
                 if self._is_unreported((pause.name, "paused")):
-                    _log.info("Schedule %r is due, but paused. Run `coord job resume` to end the pause.", pause.name)
+                    _log.info(
+                        "Schedule %s is due, but paused. Run `coord job resume` to end the pause.",
+                        shown_job(pause.name),
+                    )
                 return pause.until or math.inf
         if (record := delays.get(retry_path(name, period_key(due)))) is None:
             return None
@@ -162,9 +166,9 @@ class Turn:
         if len(self.past.stuck) >= STUCK_MAX:
             if self._is_unreported((self.name, "stuck")):
                 _log.error(
-                    "Schedule %r cannot run in this process, because %d of its cancelled runs have not returned. Other "
+                    "Schedule %s cannot run in this process, because %d of its cancelled runs have not returned. Other "
                     "workers may still run it. Restart this process, and add timeouts to the job's blocking calls.",
-                    *(self.name, STUCK_MAX),
+                    *(shown_job(self.name), STUCK_MAX),
                 )
             return False
         if not self.schedule.can_run():

@@ -33,6 +33,7 @@ from coord._platform.observed_events import Flag
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error, is_awaited
+from coord._records.names import shown_lock
 from coord.errors import (
     AlreadyHeld,
     ConfigurationError,
@@ -216,7 +217,7 @@ class Hold:
         seconds = ttl or (FOREVER if request.own_lease is None else request.own_lease.ttl)
         if seconds == FOREVER:
             raise ConfigurationError(
-                f"{self._kind} {self.name!r} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
+                f"{self._subject} has no ttl, so it lasts as long as its session. Pass a ttl to renew()."
             )
         self.check()
         request.cached = False
@@ -227,14 +228,14 @@ class Hold:
         self.check()
         if answer is None:
             raise OutcomeUnknown(
-                f"The renewal of {self._kind} {self.name!r} timed out. The lease is still valid for "
+                f"The renewal of {self._subject} timed out. The lease is still valid for "
                 f"{self._seconds_left(loop.clock()):.2f} s. Try again."
             )
         if isinstance(answer, CoordError):
             raise copy_error(answer)
         if answer[0] == replies.NOT_HELD:
             self._report_loss()
-            raise self._lost_error(f"{self._kind} {self.name!r} was lost before it was renewed")
+            raise self._lost_error(f"{self._subject} was lost before it was renewed")
         if answer[0] != replies.OK:
             raise refusal(request, answer)
 
@@ -251,7 +252,7 @@ class Hold:
             elif self.held():
                 self._report_loss()
                 raise self._lost_error(
-                    f"{self._kind} {self.name!r} is valid for only {seconds:.2f} s, less than min_remaining="
+                    f"{self._subject} is valid for only {seconds:.2f} s, less than min_remaining="
                     f"{needed:g}. The group has not acknowledged a recent renewal. Do not start work that would "
                     "outlast the lease."
                 )
@@ -300,9 +301,9 @@ class Hold:
             )
         if self._ended:
             self._report_loss()
-            raise NotHeld(f"{self._kind} {self.name!r} cannot be downgraded: {self._explain_end()}")
+            raise NotHeld(f"{self._subject} cannot be downgraded: {self._explain_end()}")
         if self.shared:
-            raise AlreadyHeld(f"{self._kind} {self.name!r} is already held in shared mode; nothing was changed")
+            raise AlreadyHeld(f"{self._subject} is already held in shared mode; nothing was changed")
         self._request.cached = False
         answer = self._send("downgrade", self._loop.engine.requests.downgrade)
         if answer is None:
@@ -312,7 +313,7 @@ class Hold:
             )
         if answer[0] != replies.GRANTED:
             self._report_loss()
-            raise NotHeld(f"{self._kind} {self.name!r} was lost before it was downgraded")
+            raise NotHeld(f"{self._subject} was lost before it was downgraded")
         token: int = answer[1]
         return token
 
@@ -345,6 +346,15 @@ class Hold:
 
     # -- internal
 
+    @property
+    def _shown_name(self) -> str:
+        # The name of a leadership is not that of its lock.
+        return shown_lock(self.name) if self._kind == "lock" else repr(self.name)
+
+    @property
+    def _subject(self) -> str:
+        return f"{self._kind} {self._shown_name}"
+
     def _seconds_left(self, now: float) -> float:
         return max(0.0, min(self._lease().remaining(now), self._request.until - now)) if self.held() else 0.0
 
@@ -353,7 +363,7 @@ class Hold:
         waiter = self._loop.waiter()
         self._loop.post(partial(begin, self._request, waiter.done))
         if not waiter.wait(self._caller.default_timeout):
-            _log.info("%s: the %s of %s %r timed out", self._loop.name, what, self._kind, self.name)
+            _log.info("%s: the %s of %s timed out", self._loop.name, what, self._subject)
         if isinstance(waiter.answer, CoordError):
             raise copy_error(waiter.answer)
         return waiter.answer
@@ -395,10 +405,10 @@ class Hold:
             return
         if self._stopping.has_event:
             _log.warning(
-                "%s: the work under lock %r must stop, because its lease has run out and another process may soon "
+                "%s: the work under lock %s must stop, because its lease has run out and another process may soon "
                 "have the lock. To tolerate longer outages, raise lock_delay or session_ttl.",
                 self._loop.name,
-                self.name,
+                self._shown_name,
                 lock=self.name,
             )
         self._stopping.set()
@@ -421,8 +431,8 @@ class Hold:
         if not self._mark_ended(LOST):
             return
         log = _log.info if reason in ("closed", "stopped") else _log.warning
-        arguments = self._loop.name, self._kind, self.name, self._loss_message
-        log("%s: lost %s %r: %s", *arguments, lock=self.name, token=self._request.token, reason=reason)
+        arguments = self._loop.name, self._subject, self._loss_message
+        log("%s: lost %s: %s", *arguments, lock=self.name, token=self._request.token, reason=reason)
         self._signal_loss()
         self._call_back()
 
@@ -430,7 +440,7 @@ class Hold:
         with suppress(IndexError):
             while True:
                 fn = self._callbacks.popleft()
-                self._loop.dispatcher.run(partial(_run_callback, fn, self._kind, self.name, self._reason))
+                self._loop.dispatcher.run(partial(_run_callback, fn, self._subject, self._reason))
 
     @property
     def _ended(self) -> str:
@@ -451,7 +461,7 @@ class Hold:
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise ForkedError(
-                f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}; "
+                f"{self._subject} is held by process {self._pid}, not by its forked child {os.getpid()}; "
                 "nothing was sent. Create and start a coordinator in the child after the fork."
             )
 
@@ -459,9 +469,9 @@ class Hold:
         self._report_loss()
         if os.getpid() != self._pid:
             return self._lost_error(
-                f"{self._kind} {self.name!r} is held by process {self._pid}, not by its forked child {os.getpid()}"
+                f"{self._subject} is held by process {self._pid}, not by its forked child {os.getpid()}"
             )
-        return self._lost_error(f"{self._kind} {self.name!r} is not held: {self._explain_end()}")
+        return self._lost_error(f"{self._subject} is not held: {self._explain_end()}")
 
     def _explain_end(self) -> str:
         if self._ended == LOST:
@@ -584,7 +594,7 @@ def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps
         was_held = is_held(hold)
         if not hold._mark_ended(RELEASED):
             hold._report_loss()
-            raise NotHeld(f"{hold._kind} {hold.name!r} cannot be released: {hold._explain_end()}")
+            raise NotHeld(f"{hold._subject} cannot be released: {hold._explain_end()}")
         request.cached &= was_held
         if request.cached and loop.engine.requests.release_locally(request, loop.clock()):
             return
@@ -604,7 +614,7 @@ def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps
     answer = waiter.answer
     if answer is None:
         raise OutcomeUnknown(
-            f"The group did not confirm the release of {hold._kind} {hold.name!r} within "
+            f"The group did not confirm the release of {hold._subject} within "
             f"{hold._caller.default_timeout:g} s. The release continues in the background, and will complete no "
             "later than the end of the session."
         )
@@ -612,7 +622,7 @@ def release_steps(hold: Hold, new_waiter: Callable[[], ResponseWaiter]) -> Steps
         raise copy_error(answer)
     if answer[0] == replies.NOT_HELD and not was_held:
         report_loss()
-        raise NotHeld(f"{hold._kind} {hold.name!r} was lost before it was released: its lease had run out")
+        raise NotHeld(f"{hold._subject} was lost before it was released: its lease had run out")
 
 
 def lapse(hold: Hold, reason: str) -> None:
@@ -668,14 +678,12 @@ def leave_steps(
             yield from release_steps(hold, new_waiter)
     except CoordError as problem:
         if error is not None:
-            _log.warning("%s %r: %s", hold._kind, hold.name, problem)
+            _log.warning("%s %s: %s", hold._kind, hold._shown_name, problem)
             return
         if held or not isinstance(problem, NotHeld | OutcomeUnknown):
             raise
         report_loss()
-        raise hold._lost_error(
-            f"{hold._kind} {hold.name!r} was no longer held at the end of its block: {problem}"
-        ) from problem
+        raise hold._lost_error(f"{hold._subject} was no longer held at the end of its block: {problem}") from problem
     except BaseException:
         # A KeyboardInterrupt may have arrived before the release started.
         give_up(hold)
@@ -686,8 +694,8 @@ def _report_callback(losses: RunLosses, reason: str) -> None:
     losses.report()
 
 
-def _run_callback(fn: Callable[[str], object], kind: str, name: str, reason: str) -> None:
+def _run_callback(fn: Callable[[str], object], subject: str, reason: str) -> None:
     try:
         check_ignored(fn(reason), "on_lost")
     except Exception as error:
-        _log.failure(error, "the on_lost callback of %s %r raised an exception", kind, name)
+        _log.failure(error, "the on_lost callback of %s raised an exception", subject)

@@ -43,3 +43,17 @@ def test_long_parts_are_shortened():
     assert names.key_job("j", long) == "j/!/key=~" + sha256(long.encode()).hexdigest()[:40]
     assert names.shard_lock("s", long).endswith("x#" + sha256(f"shard:s/{long}".encode()).hexdigest()[:24])
     assert names.update_lock(long + "y") == "update:" + "x" * 61 + "y"
+
+
+@pytest.mark.parametrize(
+    ("lock", "shown"),
+    [
+        ("a/!/slots", "'a/!/slots'"),
+        ("once:j", "of job 'j'"),
+        ("once:j/!/key=k", "of job 'j' (key 'k')"),
+        ("once:s/!/item=a%2Fb", "of job 's' (item 'a/b')"),
+        ("once:s/!/slots", "on a slot of schedule set 's'"),
+    ],
+)
+def test_messages_use_the_names_of_the_application(lock, shown):
+    assert names.shown_lock(lock) == shown

@@ -397,3 +397,24 @@ def test_leftover_items_do_not_hide_a_schedule_with_the_name_of_their_set(single
     single.group.run(4)
     job = find_job(store.CoordinatorStore(caller_of(single[single.names[0]])), "set")
     assert (job.schedule.when, job.state) == (2, "failing")
+
+
+def test_the_log_shows_no_internal_names(single, caplog):
+    logged(caplog)  # earlier tests may have queued messages
+    caplog.clear()
+    caplog.set_level("INFO", "coord")
+
+    def work(run):
+        if len(single.runs) == 1:
+            single.lose_session(run.worker)
+            single.group.run(60)
+        raise OSError
+
+    declare(single, work).set("eu/west", 60)
+    single.group.run(300)
+    text = logged(caplog)
+    assert "Job 'set' (item 'eu/west') started" in text
+    assert "Schedule 'set' (item 'eu/west'): the run for" in text
+    assert "lost lock of job 'set' (item 'eu/west')" in text
+    assert "/!/" not in text
+    assert "once:" not in text

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -19,7 +18,7 @@ from coord._features.jobs.rules import Trigger
 from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.sets.store import find_item
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.jobs.triggers import TRIGGERS
+from coord._features.jobs.triggers import new_trigger_path
 from coord._features.work import WorkCall
 from coord._platform.threads import ReentrantEvent, wait_in_slices
 from coord._records.job_pause import read_pause
@@ -59,7 +58,7 @@ def run_triggered(caller: Caller, name: str, due: datetime | None, again: bool, 
     schedule = _schedule_of(caller, name)
     store = schedule.new_store()
     # No request is stored, so its revision is 0.
-    trigger = Trigger(f"{TRIGGERS}{name}/{os.urandom(8).hex()}", 0, store.name, due.isoformat() if due else "", again)
+    trigger = Trigger(new_trigger_path(name), 0, store.name, due.isoformat() if due else "", again)
     try:
         at, run = schedule.prepare_triggered_run(store, trigger)
     except (ValueError, OverflowError) as error:

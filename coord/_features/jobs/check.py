@@ -16,7 +16,7 @@ from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
 from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
-from coord._features.jobs.rules import Trigger, Update
+from coord._features.jobs.rules import Trigger, Update, answer_trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold, give_up
 from coord._features.locks.lock import gate_notice, has_outage
@@ -183,7 +183,7 @@ class ScheduleCheck:
         try:
             due, run = self._schedule.prepare_triggered_run(self._store, trigger)
         except (ValueError, OverflowError) as error:
-            self._store.commit(trigger.answer(error=str(error)))
+            self._store.commit(answer_trigger(trigger, error=str(error)))
             return Finding(is_answered=True)
         if (finding := self._find_lock(run)) is not None:
             return finding
@@ -193,7 +193,7 @@ class ScheduleCheck:
         if (finding := self._run(due, run, lambda now: True)) is None:
             return self._find_lock(run) or Finding(wait=None)
         if run.outcome == DONE:
-            self._store.commit(trigger.answer(key=run.key))
+            self._store.commit(answer_trigger(trigger, key=run.key))
         return finding._replace(is_answered=True, tries=0)
 
     def _find_lock(self, run: JobInvocation) -> Finding | None:

@@ -91,9 +91,10 @@ class Trigger(NamedTuple):
     #: Whether a completed run is repeated.
     again: bool
 
-    def answer(self, **fields: object) -> Update:
-        """Return the update that replaces the request with its answer."""
-        return Update({self.path: self.revision}, [Put(self.path, fields, _ANSWER_SECONDS)])
+
+def answer_trigger(trigger: Trigger, **fields: object) -> Update:
+    """Return the update that replaces a trigger with its answer."""
+    return Update({trigger.path: trigger.revision}, [Put(trigger.path, fields, _ANSWER_SECONDS)])
 
 
 class Failure(NamedTuple):
@@ -268,7 +269,7 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         update = Update({path: read(path, False)[1] for path in map(pause_path, pause_scopes(period.name))}, [])
     else:
         record["triggered_by"] = period.trigger.by
-        update = period.trigger.answer(key=period.key, tries=record["tries"])
+        update = answer_trigger(period.trigger, key=period.key, tries=record["tries"])
     update.revisions[period.path] = revision
     update.revisions.update(_newest_condition(period, newest_revision))
     update.puts.append(Put(period.path, record, ttl))

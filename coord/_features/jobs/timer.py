@@ -37,7 +37,7 @@ from coord._features.jobs.sets.feed import Feed
 from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._features.jobs.triggers import TRIGGERS, read_trigger
+from coord._features.jobs.triggers import TRIGGERS, read_trigger, triggered_job
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
@@ -292,7 +292,7 @@ class Timer:
         known, self._triggers = self._triggers, {}
         for path, record in self._followed[TRIGGERS].items():
             if (trigger := read_trigger(path, value_of(record), record.revision)) is not None:
-                self._triggers[path.removeprefix(TRIGGERS).rpartition("/")[0]] = trigger
+                self._triggers[triggered_job(path)] = trigger
         for name, trigger in self._triggers.items():
             if trigger != known.get(name) and name in self._entries:
                 self._entries[name].on_trigger()

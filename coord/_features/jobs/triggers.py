@@ -35,6 +35,19 @@ _POLL_SECONDS = 0.2
 WITHDRAW_SECONDS = 2.0
 
 
+def new_trigger_path(name: str) -> str:
+    return f"{TRIGGERS}{name}/{os.urandom(8).hex()}"
+
+
+def triggered_job(path: str) -> str:
+    """Return the job whose trigger is at the config key `path`."""
+    return path.removeprefix(TRIGGERS).rpartition("/")[0]
+
+
+def trigger_fields(by: str, due: datetime | None, again: bool) -> dict[str, Any]:
+    return {"by": by, "due": "" if due is None else due.isoformat(), "again": again}
+
+
 def read_trigger(path: str, value: object, revision: int) -> Trigger | None:
     """Return the trigger at the config key `path`, or None if it has been answered or is malformed."""
     if not isinstance(value, dict) or "by" not in value:
@@ -60,7 +73,7 @@ def trigger(
                 "that serves it. Workers of coord 0.2.0 cannot be asked, and a `once` job runs only when it is called."
             )
         store.sleep(_POLL_SECONDS)
-    request = {"by": by, "due": "" if due is None else due.isoformat(), "again": again}
+    request = trigger_fields(by, due, again)
     answer = _request(store, name, request, started_at + min(seconds, _START_SECONDS))
     if "error" in answer:
         raise ConfigurationError(answer["error"])
@@ -70,7 +83,7 @@ def trigger(
 
 def _request(store: JobStore, name: str, request: dict[str, Any], deadline: float) -> Any:
     """Write a trigger, and return its answer. A trigger that has none by `deadline` is withdrawn."""
-    path = f"{TRIGGERS}{name}/{os.urandom(8).hex()}"
+    path = new_trigger_path(name)
     try:
         store.commit(Update({}, [Put(path, request, 2 * _START_SECONDS)]))
         while True:

@@ -10,7 +10,8 @@ from typing import Any
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import FAILED, OK, CommandError
-from coord._features.jobs.records import ENDED_SECONDS, ended_paths, not_marked_warning
+from coord._features.jobs.records import not_marked_warning
+from coord._records.job_keys import ENDED_SECONDS, ended_paths
 from coord.cli.child import Child, Signals, find
 from coord.cli.flags import add_node_arguments, add_timeout, seconds
 from coord.cli.init import fork_if_pid_1

@@ -16,13 +16,14 @@ from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.once import execute
 from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
-from coord._features.jobs.rules import Trigger, Update, answer_trigger
+from coord._features.jobs.rules import Update, answer_trigger
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.hold import Hold, give_up
 from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
 from coord._process.server import recycling_postponed
+from coord._records.job_trigger import Trigger
 from coord._records.names import item_of, set_of, shown_job
 from coord._records.work import Work
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable

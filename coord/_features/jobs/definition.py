@@ -16,11 +16,12 @@ from coord._features.config_map import ConfigMap
 from coord._features.jobs import plan as rules
 from coord._features.jobs.once import JobSettings
 from coord._features.jobs.records import DONE, NEWEST, RAN, JobRun, check_due, check_duration, check_flag, record_path
-from coord._features.jobs.rules import Put, Trigger, Update
+from coord._features.jobs.rules import Put, Update
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.callbacks import check_result
 from coord._platform.logs import Log
 from coord._records.job_summary import summarize
+from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job
 from coord._records.schedule_summary import declared_in
 from coord._records.timetable import SCHEDULES, SERVING, Timetable, period_key

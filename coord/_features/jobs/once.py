@@ -47,7 +47,7 @@ from coord._features.jobs.records import (
     job_of,
     record_path,
 )
-from coord._features.jobs.rules import Period, Trigger
+from coord._features.jobs.rules import Period
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.held_work import working_under
 from coord._features.locks.lock import Lock, check_delay, labelled, publishing
@@ -56,6 +56,7 @@ from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
 from coord._records.job_summary import summarize
+from coord._records.job_trigger import Trigger
 from coord._records.names import KEY_LOCKS_LABEL, job_lock, key_job, set_of, slots_job, slots_label
 from coord.errors import ConfigurationError, CoordError
 

@@ -1,9 +1,8 @@
-"""The config keys, states and defaults of job records, shared by the library and `coord once`."""
+"""The outcomes, defaults and argument checks of jobs, shared by the library and `coord once`."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,7 +11,6 @@ from typing import Any
 from coord._consensus.machine.job_usage import NEWEST as NEWEST
 from coord._consensus.machine.job_usage import RETRY_DELAYS as RETRY_DELAYS
 from coord._platform.strings import plain
-from coord._records.job_pause import marks_prefix
 from coord._records.job_summary import DONE as DONE
 from coord._records.job_summary import FAILED as FAILED
 from coord._records.job_summary import PAUSED as PAUSED
@@ -20,7 +18,7 @@ from coord._records.job_summary import RECORDS as RECORDS
 from coord._records.job_summary import RUNNING as RUNNING
 from coord._records.job_summary import job_of as job_of
 from coord._records.job_summary import record_path as record_path
-from coord._records.names import JOB, job_of_lock, shown_job
+from coord._records.names import shown_job
 from coord.errors import ConfigurationError
 
 #: The values of `JobRun.outcome`, besides DONE and PAUSED.
@@ -31,8 +29,6 @@ KEEP_SECONDS, RETRY_SECONDS = 172_800.0, 60.0
 #: After an outage, the worker of an interrupted run has this many session TTLs to acquire the job's lock again. Its
 #: old session and the default lock-delay can use up two of them.
 SURVIVOR_TTLS = 3
-#: The TTL of the keys at `ended_paths`.
-ENDED_SECONDS = 7 * 86_400.0
 #: The maximum size of a period key, in UTF-8 bytes.
 _KEY_BYTES_MAX = 200
 
@@ -49,19 +45,6 @@ class JobRun:
     key: str | None
     #: The function's return value; None if it was not called.
     result: Any = None
-
-
-def retry_path(name: str, key: str) -> str:
-    """Return the config key that tracks the retry delay after a failed run. It exists until the delay is over."""
-    return RETRY_DELAYS + record_path(name, key).removeprefix(RECORDS)
-
-
-def ended_paths(locks: Iterable[str]) -> list[str]:
-    """Return a config key for each job's lock among `locks`. An operator who takes the lock away writes that key.
-
-    A frozen or partitioned holder cannot otherwise distinguish that from an outage, and would resume its run.
-    """
-    return [f"{marks_prefix(job_of_lock(lock))}ended!" for lock in locks if lock.startswith(JOB)]
 
 
 def not_marked_warning(error: Exception) -> str:

@@ -19,7 +19,7 @@ from coord._consensus.machine.commands import PRIORITY_MAX
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import RunLosses
 from coord._features.jobs import rules
-from coord._features.jobs.records import SURVIVOR_TTLS, ended_paths
+from coord._features.jobs.records import SURVIVOR_TTLS
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._features.locks.hold import (
@@ -36,6 +36,7 @@ from coord._features.locks.hold import (
 )
 from coord._features.locks.lock import Lock, new_request
 from coord._platform.logs import Log
+from coord._records.job_keys import ended_paths
 from coord._records.names import shown_job
 from coord.errors import Conflict, CoordError, LockLost, NotHeld, OutcomeUnknown, QueueFull, Unavailable
 

@@ -24,7 +24,6 @@ from coord._features.jobs.records import (
     RETRY_SECONDS,
     RUNNING,
     record_path,
-    retry_path,
 )
 from coord._records.job_attempts import (
     DETAILS,
@@ -32,9 +31,11 @@ from coord._records.job_attempts import (
     stored_error,
     stored_traceback,
 )
+from coord._records.job_keys import backfill_path, is_backfill_path, retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
 from coord._records.job_state import position_of, read_run
 from coord._records.job_summary import number_in, summarize
+from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job
 
 if TYPE_CHECKING:
@@ -75,21 +76,9 @@ class Update(NamedTuple):
             if isinstance(put.value, dict)
             else put
             for put in self.puts
-            if not successes.is_backfill_path(put.key)
+            if not is_backfill_path(put.key)
         ]
         return self._replace(puts=puts)
-
-
-class Trigger(NamedTuple):
-    """A request to run a schedule now. See `coord._features.jobs.triggers`."""
-
-    path: str
-    revision: int
-    by: str
-    #: In ISO 8601, or "" for the latest due time.
-    due: str
-    #: Whether a completed run is repeated.
-    again: bool
 
 
 def answer_trigger(trigger: Trigger, **fields: object) -> Update:
@@ -290,7 +279,7 @@ def end(period: Period, read: Read, record: dict[str, Any], failure: Failure | N
     if failure is None:
         ended = record | {"state": DONE, "error": "", "ended": now, "last_success": now, "failures": 0}
         if period.is_scheduled and period.explicit:
-            path = successes.backfill_path(period.name)
+            path = backfill_path(period.name)
             puts.append(Put(path, successes.latest([read(path, False)[0], successes.due_of(period.key)], now)))
     else:
         delay, failures = period.delay(_tries(record)), int(number_in(record.get("failures")) or 0) + 1

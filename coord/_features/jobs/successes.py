@@ -13,22 +13,13 @@ from datetime import datetime
 from typing import Any
 
 from coord._records.job_attempts import attempts_in
+from coord._records.job_keys import backfill_path
 from coord._records.job_summary import DONE, RECORDS, job_of, number_in, record_path, summarize
 from coord._records.timetable import SCHEDULES, Timetable, period_key
 from coord.errors import ConfigurationError
 
 #: A due time that is more than this many seconds in the future comes from a wrong clock. It must not hide later runs.
 _SKEW_SECONDS = 3600.0
-_BACKFILLED = "/backfilled"
-
-
-def backfill_path(name: str) -> str:
-    """Return the config key that stores the latest due time that was backfilled."""
-    return SCHEDULES + name + _BACKFILLED
-
-
-def is_backfill_path(path: str) -> bool:
-    return path.startswith(SCHEDULES) and path.endswith(_BACKFILLED)
 
 
 def due_of(key: str) -> float | None:

@@ -31,18 +31,17 @@ from coord._features.jobs.order import NO_PENALTY
 from coord._features.jobs.plan import parse
 from coord._features.jobs.presence import Announcer, Differences, HeldLocks, Roster
 from coord._features.jobs.records import RETRY_DELAYS
-from coord._features.jobs.rules import Trigger
 from coord._features.jobs.sets.definition import SETS
 from coord._features.jobs.sets.feed import Feed
 from coord._features.jobs.startup_log import StartupLog
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
-from coord._features.jobs.triggers import TRIGGERS, read_trigger, triggered_job
 from coord._features.jobs.turn import State, Turn
 from coord._features.jobs.withdrawals import Withdrawals
 from coord._features.locks.hold import Hold
 from coord._platform.logs import Log
 from coord._records.job_items import ANNOUNCED
+from coord._records.job_trigger import TRIGGERS, Trigger, read_trigger, triggered_job
 from coord._records.names import set_of, shown_job
 from coord._records.timetable import SERVING, period_key
 from coord._records.work import Work

@@ -7,25 +7,23 @@ that starts the run, so a trigger runs at most once. The requester then polls th
 from __future__ import annotations
 
 import math
-import os
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.records import DONE, RUNNING, record_path
-from coord._features.jobs.rules import Put, Trigger, Update, is_resumable
+from coord._features.jobs.rules import Put, Update, is_resumable
 from coord._features.jobs.sets.store import completed_dues, find_item
 from coord._features.jobs.store import JobStore
 from coord._features.jobs.successes import due_of
 from coord._records.job_attempts import Attempt, attempts_in
 from coord._records.job_state import read_run
-from coord._records.job_summary import INTERRUPTED, text_in
+from coord._records.job_summary import INTERRUPTED
+from coord._records.job_trigger import new_trigger_path, trigger_fields
 from coord._records.names import item_of, set_of, shown_job
 from coord.errors import ConfigurationError, CoordError, ErrorKind, OutcomeUnknown, with_kind
 
-#: The prefix of triggers. The job's name, a slash and a random id follow.
-TRIGGERS = "coord/once-triggers/"
 #: Seconds to wait for a worker to start the run, and for a worker that has just started to list its schedules.
 _START_SECONDS, _ANNOUNCE_SECONDS = 15.0, 5.0
 #: The requester gives up on a run after the group has been unreachable for this many seconds.
@@ -33,26 +31,6 @@ _OUTAGE_SECONDS = 60.0
 _POLL_SECONDS = 0.2
 #: Seconds that the requester may take beyond its timeout to withdraw a trigger.
 WITHDRAW_SECONDS = 2.0
-
-
-def new_trigger_path(name: str) -> str:
-    return f"{TRIGGERS}{name}/{os.urandom(8).hex()}"
-
-
-def triggered_job(path: str) -> str:
-    """Return the job whose trigger is at the config key `path`."""
-    return path.removeprefix(TRIGGERS).rpartition("/")[0]
-
-
-def trigger_fields(by: str, due: datetime | None, again: bool) -> dict[str, Any]:
-    return {"by": by, "due": "" if due is None else due.isoformat(), "again": again}
-
-
-def read_trigger(path: str, value: object, revision: int) -> Trigger | None:
-    """Return the trigger at the config key `path`, or None if it has been answered or is malformed."""
-    if not isinstance(value, dict) or "by" not in value:
-        return None
-    return Trigger(path, revision, text_in(value["by"]), text_in(value.get("due")), bool(value.get("again")))
 
 
 def trigger(

@@ -17,12 +17,12 @@ from coord._features.jobs.check import STUCK_MAX, Finding, PastRuns, ReportFilte
 from coord._features.jobs.definition import Schedule
 from coord._features.jobs.order import NO_PENALTY, RECYCLING_PENALTY, Place
 from coord._features.jobs.presence import Roster
-from coord._features.jobs.records import retry_path
-from coord._features.jobs.rules import Trigger
 from coord._platform.logs import Log
 from coord._platform.threads import Task
 from coord._process.server import admits_run, is_due_for_recycling
+from coord._records.job_keys import retry_path
 from coord._records.job_pause import pause_path, pause_scopes, read_pause
+from coord._records.job_trigger import Trigger
 from coord._records.names import shown_job
 from coord._records.timetable import period_key
 

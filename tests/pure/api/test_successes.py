@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from coord._features.jobs import rules, successes
 from coord._features.jobs.records import record_path
+from coord._records.job_keys import backfill_path
 from coord._records.timetable import Timetable, period_key
 
 NOW = 1_800_000_000.0
@@ -36,12 +37,12 @@ def test_the_key_of_a_timetable_counts_only_if_a_success_has_advanced_it():
 
 def test_malformed_values_are_ignored():
     config = {record_path("job", "monday"): {"state": "done", "began": 1, "last_due": "x"}, record_path("job", "x"): 7}
-    config |= {successes.backfill_path("job"): [], KEY: {"when": None, "tz": 3, "since": 0, "next": NOW}}
+    config |= {backfill_path("job"): [], KEY: {"when": None, "tz": 3, "since": 0, "next": NOW}}
     assert last_success(config) is None
 
 
 def test_a_backfill_can_be_recorded_without_room_for_a_new_key():
     period = rules.Period("job", period_key(NOW - 60), explicit=True, is_scheduled=True)
     update = rules.end(period, lambda path, linearizable: (None, 0), {}, None, NOW)
-    assert [put.key for put in update.puts] == [successes.backfill_path("job"), period.path]
+    assert [put.key for put in update.puts] == [backfill_path("job"), period.path]
     assert [put.key for put in update.without_details().puts] == [period.path]

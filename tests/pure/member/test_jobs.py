@@ -13,9 +13,10 @@ from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.records import make_row
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.jobs import rules as job_rules
-from coord._features.jobs.rules import Period, Trigger
+from coord._features.jobs.rules import Period
 from coord._records.job_attempts import EARLIER_MAX
 from coord._records.job_summary import JobSummary, summarize
+from coord._records.job_trigger import Trigger
 from coord._reporting import job_index as jobs
 from coord._reporting.job_index import JobIndex, job_summaries
 from support.interruptions import interrupt_everywhere

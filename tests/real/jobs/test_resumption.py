@@ -14,7 +14,7 @@ from cli.harness import output
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import resumption
 from coord._features.jobs.invocation import JobInvocation
-from coord._features.jobs.records import ended_paths
+from coord._records.job_keys import ended_paths
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

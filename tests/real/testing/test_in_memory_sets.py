@@ -8,7 +8,7 @@ import pytest
 
 import coord
 import coord.aio
-from coord._features.jobs.records import retry_path
+from coord._records.job_keys import retry_path
 from coord._records.names import item_job
 from coord.testing import in_memory, skip_retry_delays
 from schedules.outage import LONG_PERIOD

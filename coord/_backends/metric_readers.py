@@ -126,6 +126,8 @@ class ClientReader(WorkerReader):
     """Reads the metrics of a `coord.connect` client.
 
     A client has no copy of the replicated state, so it reports only the job records and schedules that it has read.
+    Only its sets go through `coord._features.jobs.listing`. Listing a job would transfer its history after every run,
+    and needs permissions that the caller of a `once` job may lack.
     """
 
     def __init__(self, caller: Caller, loop: Loop) -> None:

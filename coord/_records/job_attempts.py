@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 from coord._platform.passwords import without_passwords
@@ -38,6 +39,10 @@ class Attempt(NamedTuple):
     is_last: bool = False
 
 
+#: An attempt, after a sort key for its place in the job's history.
+PlacedAttempt = tuple[tuple[int, int, float, int], Attempt]
+
+
 def stored_error(text: str) -> str:
     """Return an error's description as a record stores it: bounded, and without passwords."""
     return shortened(_storable(text), ERROR_LENGTH_MAX)
@@ -58,15 +63,19 @@ def attempts_in(path: str, record: object) -> list[Attempt]:
     return [attempt for _, attempt in _attempts(path, record)]
 
 
-def ordered_attempts(records: Iterable[tuple[StoredRun, str, object]]) -> list[Attempt]:
-    """Return the attempts of one job, newest first. Each record is passed as its run, its config key and its value."""
+def placed_attempts(records: Iterable[tuple[StoredRun, str, object]]) -> list[PlacedAttempt]:
+    """Return the attempts of one job. Each record is passed as its run, its config key and its value."""
     found = []
     for run, path, record in records:
         position = run.created  # earlier releases store no revision with an attempt
         for fields, attempt in _attempts(path, record):
             position = min(run.position, run.position if fields is record else max(position, revision_in(fields)))
             found.append(((position, *run.order[1:], attempt.number), attempt))
-    return [attempt for _, attempt in sorted(found, key=lambda pair: pair[0], reverse=True)]
+    return found
+
+
+def newest_first(attempts: Iterable[PlacedAttempt]) -> list[PlacedAttempt]:
+    return sorted(attempts, key=itemgetter(0), reverse=True)
 
 
 def history_after(record: dict[str, Any], position: int) -> list[Any]:

@@ -15,7 +15,8 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
-from coord._features.dashboard.job_reader import JobReader
+from coord._features.jobs.config_source import ConfigSource
+from coord._features.jobs.history_cache import HistoryCache
 from coord._features.jobs.records import timestamp
 from coord._reporting.facts import report_fields
 from coord._reporting.failure_rows import read_failures, with_failures
@@ -36,7 +37,7 @@ def stored_problems(group: str, machine: Machine, idle: float, live: Container[s
     remain in the state until a running process expires them.
     """
     copy = IndexedCopy(machine, lambda: machine.time + int(idle * NANOSECONDS))
-    jobs = JobReader().read(machine.store, partial(job_holders, copy))
+    jobs = HistoryCache().list_jobs(ConfigSource(machine.store, partial(job_holders, copy)))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
     owners = {shown(session.owner) for session in machine.sessions.values()}

@@ -9,8 +9,9 @@ import time
 from functools import cached_property
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.dashboard.job_reader import JobReader
 from coord._features.dashboard.job_rows import STATES, job_row
+from coord._features.jobs.config_source import ConfigSource
+from coord._features.jobs.history_cache import HistoryCache
 from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.clock import clock
@@ -55,7 +56,8 @@ class JobCache:
 
     def __init__(self) -> None:
         self.listing: Listing | None = None
-        self._reader, self._lock = JobReader(), threading.Lock()
+        self._history = HistoryCache()
+        self._lock = threading.Lock()
         #: Set when the latest refresh has ended.
         self._ended: ReentrantEvent | None = None
         self._expires_at, self._changed_at, self._failure = -math.inf, -math.inf, ""
@@ -82,7 +84,8 @@ class JobCache:
         started_at, cpu_time = clock(), time.thread_time()
         try:
             store = CoordinatorStore(caller, timeout=_REQUEST_SECONDS)
-            jobs = self._reader.read(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
+            source = ConfigSource(caller.config_as_of(False, _REQUEST_SECONDS), store.holders, store.host)
+            jobs = self._history.list_jobs(source)
             listing = Listing(jobs, read_failures(caller.config_as_of(False, _REQUEST_SECONDS)), started_at)
             listing.rows  # noqa: B018 (encode the rows on this thread, and count the time)
             self.listing, self._failure = listing, ""

@@ -1,17 +1,20 @@
-"""Collects everything that the group knows about each job."""
+"""Queries everything that the group knows about each job, for commands and the dashboard.
+
+`coord._reporting.job_index` and `coord._reporting.schedule_index` read a local copy of the state instead.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 from coord._features.calls.config_writes import Entry
 from coord._features.jobs.records import PAUSED, RECORDS, RETRY_DELAYS, RUNNING
-from coord._features.jobs.store import JobStore
-from coord._records.job_attempts import Attempt, ordered_attempts
+from coord._features.jobs.store import JobSource
+from coord._records.job_attempts import Attempt, PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
 from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
@@ -48,6 +51,8 @@ class JobRuns(NamedTuple):
 
     records: list[Record]
     holder: JobHolder | None
+    #: The attempts of finished runs that a `HistoryCache` has omitted from `records`.
+    older: Sequence[PlacedAttempt] = ()
 
     def last(self) -> StoredRun | None:
         return latest_run([record.run for record in self.records]) if self.records else None
@@ -57,7 +62,7 @@ class JobRuns(NamedTuple):
         states = self.states()
         return [
             attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
-            for attempt in ordered_attempts(self.records)
+            for _, attempt in newest_first([*placed_attempts(self.records), *self.older])
         ]
 
     def states(self) -> dict[str, str]:
@@ -67,12 +72,16 @@ class JobRuns(NamedTuple):
         return {run.summary.key: run.state(self.holder, is_latest=run is latest) for run in runs}
 
 
-def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) -> dict[str, JobStatus]:
+def list_jobs(store: JobSource, only: str | None = None, *, whole: bool = False) -> dict[str, JobStatus]:
     """Return the status of all jobs, or of the job `only`, by name. The keys are not read at a single revision.
 
-    Unless `whole` is set, the attempts come from `JobStore.recent_records`. A set is listed without its items.
+    Unless `whole` is set, the attempts come from `JobSource.recent_records`. A set is listed without its items.
     """
-    runs = runs_of(store, only, whole=whole)
+    return statuses_of(store, only, runs_of(store, only, whole=whole))
+
+
+def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) -> dict[str, JobStatus]:
+    """Like `list_jobs`, given the result of `runs_of` or `with_holders`."""
     overview = overview_of(store, only, runs)
     serving = list(store.items(SERVING))
     now = store.now()
@@ -89,7 +98,7 @@ def list_jobs(store: JobStore, only: str | None = None, *, whole: bool = False) 
     return with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
 
 
-def find_job(store: JobStore, name: str, *, whole: bool = False) -> JobStatus:
+def find_job(store: JobSource, name: str, *, whole: bool = False) -> JobStatus:
     """Return the status of one job. Raises CoordError with similar names if the job is unknown."""
     if item_of(name):
         return _find_item(store, name)
@@ -101,7 +110,7 @@ def find_job(store: JobStore, name: str, *, whole: bool = False) -> JobStatus:
     raise CoordError(f"There is no job {name!r} with a schedule or a recorded run. {advice}")
 
 
-def _find_item(store: JobStore, name: str) -> JobStatus:
+def _find_item(store: JobSource, name: str) -> JobStatus:
     parent = find_job(store, set_of(name))
     if parent.set is None:
         raise CoordError(f"Job {set_of(name)!r} is not a schedule set, so it has no items. Omit --item.")
@@ -120,7 +129,7 @@ def _is_selected(name: str, only: str | None) -> bool:
     return only in (None, name) or only == set_of(name)
 
 
-def entries_of(store: JobStore, prefix: str, name: str) -> list[Entry]:
+def entries_of(store: JobSource, prefix: str, name: str) -> list[Entry]:
     """Return the entries under `prefix` that belong to the job `name`."""
 
     def is_own(path: str) -> bool:
@@ -130,7 +139,7 @@ def entries_of(store: JobStore, prefix: str, name: str) -> list[Entry]:
     return [entry for entry in store.entries(f"{prefix}{name}/") if is_own(entry.key)]
 
 
-def records_of(store: JobStore, only: str | None, *, whole: bool = False) -> dict[str, list[Record]]:
+def records_of(store: JobSource, only: str | None, *, whole: bool = False) -> dict[str, list[Record]]:
     """Return the records of all jobs, or of the job `only`, by job name."""
     records = defaultdict(list)
     prefix = RECORDS if only is None else f"{RECORDS}{only}/"
@@ -142,13 +151,26 @@ def records_of(store: JobStore, only: str | None, *, whole: bool = False) -> dic
 
 
 def runs_of(
-    store: JobStore, only: str | None, rereads: int = _REREADS_MAX, *, whole: bool = False
+    store: JobSource, only: str | None, rereads: int = _REREADS_MAX, *, whole: bool = False
 ) -> dict[str, JobRuns]:
     """Return the records and the lock's holder of all jobs, or of the job `only`, by job name."""
-    records = records_of(store, only, whole=whole)
-    holders = _holders_of(store, only, records)
-    jobs = {name: JobRuns(records.get(name, []), holders.get(name)) for name in records | holders}
-    for name, runs in list(jobs.items()) if rereads and records else ():
+    recorded = {name: JobRuns(records, None) for name, records in records_of(store, only, whole=whole).items()}
+    return with_holders(store, only, recorded, rereads, whole=whole)
+
+
+def with_holders(
+    store: JobSource,
+    only: str | None,
+    recorded: dict[str, JobRuns],
+    rereads: int = _REREADS_MAX,
+    *,
+    whole: bool = False,
+) -> dict[str, JobRuns]:
+    """Add the holders to records that have just been read. A job whose run has ended since then is read again."""
+    jobs = dict(recorded)
+    for name, holder in _holders_of(store, only, recorded).items():
+        jobs[name] = jobs.get(name, JobRuns([], None))._replace(holder=holder)
+    for name, runs in list(jobs.items()) if rereads and recorded else ():
         runs.records[:] = [_settled(store, record, runs.holder) for record in runs.records]
         last = max(runs.records, key=lambda record: record.run.order, default=None)
         if last and last.run.state(runs.holder) == INTERRUPTED and store.read(last.path, False)[1] != last.run.revision:
@@ -157,7 +179,7 @@ def runs_of(
     return jobs
 
 
-def _holders_of(store: JobStore, only: str | None, recorded: Iterable[str]) -> dict[str, JobHolder]:
+def _holders_of(store: JobSource, only: str | None, recorded: Iterable[str]) -> dict[str, JobHolder]:
     if only is None:
         return store.holders()
     if any(name != only for name in recorded):  # the items of a set
@@ -165,7 +187,7 @@ def _holders_of(store: JobStore, only: str | None, recorded: Iterable[str]) -> d
     return {only: holder} if (holder := store.holder(only)) else {}
 
 
-def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Record:
+def _settled(store: JobSource, record: Record, holder: JobHolder | None) -> Record:
     """Read the record of a parallel run again if it seems interrupted, because the run may have ended just now."""
     if not record.run.has_own_lock or record.run.state(holder) != INTERRUPTED:
         return record
@@ -174,13 +196,13 @@ def _settled(store: JobStore, record: Record, holder: JobHolder | None) -> Recor
     return record if run is None else Record(run, record.path, value)
 
 
-def pauses_of(store: JobStore, name: str | None) -> list[Pause]:
+def pauses_of(store: JobSource, name: str | None) -> list[Pause]:
     items, host = store.items(RETRY_DELAYS if name is None else marks_prefix(name)), store.host
     pauses = last_pauses(read_pause(path, value, host) for path, value in items)
     return [pause for pause in pauses.values() if _is_selected(pause.name, name)]
 
 
-def overview_of(store: JobStore, name: str | None, runs: dict[str, JobRuns]) -> Overview:
+def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) -> Overview:
     """Read the schedule and the pause of the job or set `name`, or of all jobs. `runs` is the result of `runs_of`."""
     items = store.items(SCHEDULES if name is None else f"{SCHEDULES}{name}/")
     stored = [one for item in items if (one := read_schedule(*item)) is not None and _is_selected(one.name, name)]
@@ -198,7 +220,7 @@ def overview_of(store: JobStore, name: str | None, runs: dict[str, JobRuns]) -> 
     return fold(jobs, schedules, pauses, summarize_sets(stored, jobs, pauses, now), now)
 
 
-def serving_workers(store: JobStore, without: str = "") -> dict[str, list[str]]:
+def serving_workers(store: JobSource, without: str = "") -> dict[str, list[str]]:
     """Return the live workers that serve each schedule, by job name, except the session owner `without`.
 
     Workers of 0.2.0 do not announce their schedules.

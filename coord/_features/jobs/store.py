@@ -29,35 +29,18 @@ from coord.errors import CoordError, Moved, QuotaExceeded, Unavailable
 _log = Log("coord.jobs")
 
 
-class JobStore(Protocol):
-    """Access to the keys and locks of jobs. Methods block until the group responds."""
+class JobSource(Protocol):
+    """Read access to the keys and locks of jobs. Methods block until the group responds."""
 
     #: The exceptions that the methods raise if the group rejects a request or does not respond.
     errors: tuple[type[Exception], ...]
 
     @property
-    def name(self) -> str:
-        """The worker's name, for job records."""
-
-    @property
     def host(self) -> str | None:
         """The name of the member on this machine, if the store uses it."""
 
-    @property
-    def only_host(self) -> str | None:
-        """`host` if that is the group's only member, and otherwise None."""
-
-    @property
-    def protocol_version(self) -> int:
-        """The cluster protocol version, or 0 on etcd."""
-
     def now(self) -> float:
         """Return the current Unix timestamp."""
-
-    def clock(self) -> float:
-        """Return the time on a monotonic clock."""
-
-    def sleep(self, seconds: float) -> None: ...
 
     def warn(self, text: str) -> None: ...
 
@@ -72,6 +55,33 @@ class JobStore(Protocol):
     def recent_records(self, prefix: str) -> Iterable[Entry]:
         """Like `entries` for a prefix of job records, but all except each job's last `RECENT_MAX` may be omitted."""
 
+    def holder(self, name: str) -> JobHolder | None:
+        """Return the holder of the lock of the job `name`."""
+
+    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
+        """Return the holders of the locks of all jobs whose name starts with `prefix`, by job name."""
+
+
+class JobStore(JobSource, Protocol):
+    """A `JobSource` that can also run and operate jobs."""
+
+    @property
+    def name(self) -> str:
+        """The worker's name, for job records."""
+
+    @property
+    def only_host(self) -> str | None:
+        """`host` if that is the group's only member, and otherwise None."""
+
+    @property
+    def protocol_version(self) -> int:
+        """The cluster protocol version, or 0 on etcd."""
+
+    def clock(self) -> float:
+        """Return the time on a monotonic clock."""
+
+    def sleep(self, seconds: float) -> None: ...
+
     def delete(self, path: str, revision: int | None = None) -> None: ...
 
     def commit(self, update: Update, *, fenced: bool = False) -> None:
@@ -79,12 +89,6 @@ class JobStore(Protocol):
 
     def commit_start(self, period: Period, update: Update) -> None:
         """Like a fenced `commit`, but also delete the job's old records."""
-
-    def holder(self, name: str) -> JobHolder | None:
-        """Return the holder of the lock of the job `name`."""
-
-    def holders(self, prefix: str = "") -> dict[str, JobHolder]:
-        """Return the holders of the locks of all jobs whose name starts with `prefix`, by job name."""
 
     def revoke(self, name: str, session: int, token: int) -> bool:
         """Revoke a hold of the lock of the job `name`. Return whether the hold existed."""

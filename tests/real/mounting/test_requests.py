@@ -13,7 +13,8 @@ import pytest
 import coord
 import coord.testing
 from coord._features.calls.caller import caller_of
-from coord._features.dashboard import actions, job_reader
+from coord._features.dashboard import actions
+from coord._features.jobs import config_source, history_cache
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
@@ -211,13 +212,15 @@ def test_a_schedule_that_was_never_served_is_a_problem(tmp_path, monkeypatch):
 
 
 def test_the_incremental_listing_equals_the_full_one(here, monkeypatch):
-    reader, caller = job_reader.JobReader(), caller_of(here)
+    cache = history_cache.HistoryCache()
+    caller = caller_of(here)
     store = CoordinatorStore(caller)
 
     def compare():
-        found, expected = reader.read(caller.config(), store.holders), list_jobs(store)
+        found = cache.list_jobs(config_source.ConfigSource(caller.config(), store.holders))
+        expected = list_jobs(store)
         for job in expected.values():
-            del job.attempts[job_reader.ATTEMPTS_MAX :]
+            del job.attempts[history_cache.ATTEMPTS_MAX :]
         assert found == expected
 
     def attempt(fails):
@@ -230,8 +233,9 @@ def test_the_incremental_listing_equals_the_full_one(here, monkeypatch):
             here.once("a/b" if number % 7 else "a", key=f"{number // 2}", retry=0)(attempt)(number % 5 < 3)
         compare()
         compare()
-    decoded, decode = [], job_reader.entry_of
-    monkeypatch.setattr(job_reader, "entry_of", lambda key, record: decoded.append(key) or decode(key, record))
+    decoded, decode = [], history_cache.entry_of
+    for module in history_cache, config_source:
+        monkeypatch.setattr(module, "entry_of", lambda key, record: decoded.append(key) or decode(key, record))
     compare()
     assert len(decoded) < 10, "the history of an unchanged job is not decoded again"
 

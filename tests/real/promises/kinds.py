@@ -72,7 +72,7 @@ _ELECTIONS = [
     Kind("run", sync_forms.run, signals.stopping),
     Kind("leader-only", sync_forms.leader_only, signals.stopping),
     Kind("leader", async_forms.on_leader),  # `on_leader` always uses the election of this name
-    Kind("async-thread", async_forms.leader_with_thread, signals.stopping),
+    Kind("async-thread", async_forms.leader_with_thread),
     Kind("async-lead", async_forms.lead),
     Kind("async-run", async_forms.run),
     Kind("async-leader-only", async_forms.leader_only),

@@ -48,9 +48,9 @@ class Site(ExitStack):
             thread.join(MAX_WAIT)
         return super().__exit__(*error)
 
-    def join(self, name, registry=None, options=OPTIONS):
+    def join(self, name, registry=None, options=OPTIONS, **more):
         """Return a started coordinator. In an embedded group, the first one runs the member."""
-        settings = {"group": self.group, "options": options, "registry": registry, "timeout": MAX_WAIT}
+        settings = {"group": self.group, "options": options, "registry": registry, "timeout": MAX_WAIT, **more}
         if self.backend == EMBEDDED:
             return self.enter_context(
                 coord.open("host", data_dir=self.data_dir, process=name, mode="thread", **settings)

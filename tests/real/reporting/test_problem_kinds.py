@@ -1,0 +1,133 @@
+"""Causes each kind of problem on each backend. The problem must be listed, or declared as not checked.
+
+A new kind needs a row in `ROWS`, and an entry in `IMPOSSIBLE` for the backends on which it cannot occur.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import pytest
+
+import coord
+from coord._reporting.problem_kinds import KINDS
+from mounting.viewer import patient_actions  # noqa: F401
+from reporting import causes
+from reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
+from support.waiting import LONG_WAIT, until
+
+#: The sources of problems: `health().report()`, which the dashboard shows, and `coord status`.
+REPORT = "report"
+STATUS = "status"
+ON_ETCD = (ETCD, REPORT), (ETCD, STATUS)
+
+
+class Row(NamedTuple):
+    kind: str
+    cause: Callable[..., causes.Caused]
+    backends: tuple[str, ...] = BACKENDS
+    #: The (backend, source) pairs that must declare the kind as not checked. All others must list the problem.
+    unchecked: tuple[tuple[str, str], ...] = ()
+    #: A command cannot detect a problem that affects only another process.
+    sources: tuple[str, ...] = (REPORT, STATUS)
+    slow_on: tuple[str, ...] = ()
+
+
+ROWS = (
+    Row("unreachable", causes.lost_connection, sources=(REPORT,)),
+    Row("quorum", causes.partitioned_member, (EMBEDDED,)),
+    Row("refused", causes.lost_data_directory, (EMBEDDED,)),
+    Row("disk", causes.full_disk, (EMBEDDED,)),
+    Row("member down", causes.stopped_member, (EMBEDDED,)),
+    Row("member behind", causes.dropped_large_frames, (EMBEDDED,)),
+    Row("unknown", causes.leader_without_assessments, (EMBEDDED,)),
+    Row("moved", causes.unfinished_move, (EMBEDDED,)),
+    Row("stale", causes.unreadable_jobs, sources=(REPORT,)),
+    Row("stale", causes.partitioned_member, (EMBEDDED,), slow_on=BACKENDS),
+    Row("delayed", causes.new_elastic_group, (EMBEDDED,)),
+    Row("delayed", causes.restarted_database, (POSTGRESQL,)),
+    Row("failing", causes.failed_job),
+    Row("failing", causes.failed_hook, slow_on=BACKENDS),
+    Row("failing", causes.failed_shard, slow_on=BACKENDS),
+    Row("unserved", causes.abandoned_schedule, slow_on=BACKENDS),
+    Row("unserved", causes.abandoned_shards, unchecked=ON_ETCD),
+    Row("no candidate", causes.abandoned_election, unchecked=(*ON_ETCD, (POSTGRESQL, STATUS))),
+    Row("overdue", causes.hung_run),
+    Row("overdue", causes.hung_item, slow_on=(EMBEDDED, POSTGRESQL)),
+    Row("lock wait", causes.waiting_caller),
+    Row("lock wait", causes.timed_out_callers, unchecked=ON_ETCD),
+    Row("paused", causes.paused_job),
+)
+IMPOSSIBLE = {
+    # These groups have no members. An outage of their server is `unreachable`.
+    *itertools.product(("quorum", "refused", "disk", "member down", "member behind", "unknown"), (POSTGRESQL, ETCD)),
+    # `coord move` closes only a group with members.
+    ("moved", POSTGRESQL),
+    ("moved", ETCD),
+    # etcd has no grant delay for a whole group.
+    ("delayed", ETCD),
+}
+CASES = [
+    pytest.param(
+        row,
+        backend,
+        id=f"{row.kind}-{row.cause.__name__}-{backend}",
+        marks=[pytest.mark.slow] if backend in row.slow_on else [],
+    )
+    for row in ROWS
+    for backend in row.backends
+]
+
+
+def test_each_kind_has_a_row_for_each_backend():
+    covered = {(row.kind, backend) for row in ROWS for backend in row.backends}
+    assert covered == set(itertools.product(KINDS, BACKENDS)) - IMPOSSIBLE
+
+
+@pytest.mark.parametrize(("row", "backend"), CASES)
+def test_the_problem_is_listed_or_declared_as_not_checked(row, backend, site, monkeypatch):
+    caused = row.cause(site, monkeypatch)
+
+    def eventually(read, accepts):
+        seen = []
+
+        def check():
+            with suppress(coord.CoordError):
+                caused.sustain()
+            seen[:] = [read()]
+            return accepts(seen[0])
+
+        try:
+            until(check, accepts.__name__, LONG_WAIT, interval=0.1)
+        except AssertionError as error:
+            raise AssertionError(f"{error}. The last output was {seen}") from error
+        return seen[0]
+
+    def lists_problem(report):
+        return any((one["kind"], one["name"]) == (row.kind, caused.name) for one in report.get("problems", ()))
+
+    def declares_kind(report):
+        # A report that timed out has a problem, and does not show what the backend can check.
+        return report.get("problems") == [] and any(row.kind in one["kinds"] for one in report["unchecked"])
+
+    def prints_problem(text):
+        return f"\n{row.kind}: {caused.name}: " in f"\n{text}"
+
+    def prints_unchecked(text):
+        lines = [line for line in text.splitlines() if "not checked: " in line]
+        return len(lines) == 1 and all(one["what"] in lines[0] for one in report["unchecked"])
+
+    readers = {REPORT: lambda: json.loads(caused.observer.health().report()), STATUS: site.status}
+    for source in row.sources:
+        is_checked = (backend, source) not in row.unchecked
+        report = eventually(readers[source], lists_problem if is_checked else declares_kind)
+        if backend == ETCD:
+            assert "coord job cancel" not in json.dumps(report["problems"]), "etcd refuses this remedy"
+        if source == STATUS:
+            eventually(lambda: site.run("status").stdout, prints_problem if is_checked else prints_unchecked)
+            if not is_checked:
+                eventually(lambda: site.run("doctor").stdout, prints_unchecked)

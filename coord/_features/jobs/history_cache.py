@@ -70,7 +70,8 @@ class HistoryCache:
         if (known := self._histories.get(name)) is not None and known.revisions == revisions:
             return known
         latest = set(sorted(runs.values(), key=attrgetter("order"))[-ATTEMPTS_MAX:])
-        needed = {*recent_runs(list(runs.values())), *(run for run in latest if run.summary.state == RUNNING)}
+        parallel = [run for run in latest if run.has_own_lock and run.summary.state == RUNNING]
+        needed = {*recent_runs(list(runs.values())), *parallel}
         current = [(key, run) for key, run in runs.items() if run in needed]
         finished = [(key, run) for key, run in runs.items() if run in latest and run not in needed]
         return _History(revisions, current, newest_first(placed_attempts(_records(finished, rows)))[:ATTEMPTS_MAX])

@@ -51,7 +51,7 @@ class JobRuns(NamedTuple):
 
     records: list[Record]
     holder: JobHolder | None
-    #: The attempts of finished runs that a `HistoryCache` has omitted from `records`.
+    #: The attempts of finished and interrupted runs that a `HistoryCache` has omitted from `records`.
     older: Sequence[PlacedAttempt] = ()
 
     def last(self) -> StoredRun | None:
@@ -61,7 +61,7 @@ class JobRuns(NamedTuple):
         """Return the attempts, the newest first."""
         states = self.states()
         return [
-            attempt._replace(state=states[attempt.key]) if attempt.state == RUNNING else attempt
+            attempt._replace(state=states.get(attempt.key, INTERRUPTED)) if attempt.state == RUNNING else attempt
             for _, attempt in newest_first([*placed_attempts(self.records), *self.older])
         ]
 

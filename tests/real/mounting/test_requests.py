@@ -233,6 +233,19 @@ def test_the_incremental_listing_equals_the_full_one(here, monkeypatch):
             here.once("a/b" if number % 7 else "a", key=f"{number // 2}", retry=0)(attempt)(number % 5 < 3)
         compare()
         compare()
+    here.config.put("coord/once/a/crashed", {"state": "running", "began": 1.0})
+    here.once("a", key="after the crash")(attempt)(False)
+
+    @here.once("parallel", lock_per_key=True)
+    def parallel(key):
+        if key == "earlier":
+            parallel(key="later")
+            # The summary's start time comes from the clock here, so two listings would differ.
+            job = cache.list_jobs(config_source.ConfigSource(caller.config(), store.holders))["parallel"]
+            assert [one.state for one in job.attempts] == ["done", "running"]
+
+    parallel(key="earlier")
+    compare()
     decoded, decode = [], history_cache.entry_of
     for module in history_cache, config_source:
         monkeypatch.setattr(module, "entry_of", lambda key, record: decoded.append(key) or decode(key, record))

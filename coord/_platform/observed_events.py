@@ -56,7 +56,7 @@ class Flag:
 
     @property
     def has_event(self) -> bool:
-        return self._event is not None
+        return (self.replacement or self._event) is not None
 
     def set(self) -> None:
         self.is_set = True

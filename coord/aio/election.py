@@ -264,8 +264,8 @@ class Lead:
         if not self._left.is_set():
             if self._was_elected:
                 self._interruption.end(None)
-            self._left.set()
             campaign.cancel()
+        self._left.set()  # an interrupted call may have set the flag without waking the thread
 
     def _serve(
         self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event, loop: asyncio.AbstractEventLoop

@@ -30,7 +30,7 @@ from coord._features.jobs.records import JobRun
 from coord._features.locks.held_work import is_inside_work, working_under
 from coord._features.signatures import JobParameters, JobResult, P, T
 from coord._platform.callbacks import check_callable, check_result, is_async
-from coord._platform.event_loops import Interruption, cancellations_of, outcome_of, this_task
+from coord._platform.event_loops import Cancellations, Interruption, outcome_of, this_task
 from coord._platform.logs import Log
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
@@ -313,13 +313,13 @@ async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Aw
 
 @contextmanager
 def reporting_cancellation(run: JobInvocation) -> Iterator[None]:
-    """Treat a cancellation of the current task as a loss. It may also come from an enclosing lock or leadership."""
+    """Treat coord's cancellation of the current task as a loss. It may come from an enclosing lock or leadership."""
     task = weakref.ref(this_task())
-    before = cancellations_of(this_task())
+    before = Cancellations.of(this_task())
     try:
         yield
     finally:
-        if (current := task()) is not None and cancellations_of(current) > before:
+        if (current := task()) is not None and Cancellations.of(current).is_stopped_since(before):
             run.holds.losses.report()
 
 

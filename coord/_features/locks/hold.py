@@ -133,7 +133,7 @@ class Hold:
 
     @stopping.deleter
     def stopping(self) -> None:
-        self._stopping.replacement = None  # as at the end of `mock.patch.object`
+        self._stopping.replacement = None  # unittest.mock ends a patch in this way
 
     @property
     def lost(self) -> threading.Event:

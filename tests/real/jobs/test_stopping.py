@@ -115,6 +115,21 @@ def test_a_job_that_suppresses_the_cancellation_of_an_enclosing_block_does_not_c
     run(test)
 
 
+def test_a_cancellation_by_the_application_is_not_a_loss(run):
+    async def test(here):
+        @here.once("job", key="1", lock_delay=60)
+        async def job():
+            asyncio.current_task().cancel()  # as a TaskGroup does when a child fails
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            suspend(here)
+            recover(here)
+
+        assert (await asyncio.create_task(job.run())).outcome == "ran"
+
+    run(test)
+
+
 def test_a_job_that_ends_before_its_cancellation_arrives_counts(run, caplog):
     async def test(here):
         @here.once("blocking", key="1", fenced=True)

@@ -30,8 +30,9 @@ def warn_if_reserved(caller: Caller, use: Literal["lock", "job", "election"], na
     own = object()  # only one of several racing threads can store its object
     if _WARNED.get(caller).setdefault((use, kind), own) is own:
         log.warning(
-            "The %s name %r is reserved, because coord uses such a name for %s. The two would share a lock, and "
-            "listings and metrics may omit or misreport yours. Choose another name. Similar names are not logged.",
+            "The %s name %r is reserved, because coord uses names of that form for %s. The name works, but listings "
+            "and metrics may omit or misreport it, and it may share a lock with coord. See 'Reserved names' in the "
+            "manual before you rename it. This warning is logged once for each form.",
             use,
             name,
             kind.value,

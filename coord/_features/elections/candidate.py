@@ -31,6 +31,7 @@ from coord._features.jobs.stacks import stack_of
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import lapse, request_of, retire
 from coord._features.locks.lock import lock_delay
+from coord._features.reserved_names import warn_if_reserved
 from coord._features.work import AsyncHook, WorkCall
 from coord._features.work_failures import record_failure
 from coord._platform import forks, logs
@@ -192,6 +193,7 @@ class Candidate:
         self._reset()
 
     def want(self) -> None:
+        warn_if_reserved(self._caller, "election", self.name)
         self.wanted = True
         with registering.lock:
             handles = ELECTIONS.get(self._caller).setdefault(self.name, [])

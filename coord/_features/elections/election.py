@@ -34,7 +34,6 @@ from coord._features.elections.term import Term
 from coord._features.locks.held_work import working_under
 from coord._features.locks.hold import why_not_held
 from coord._features.locks.lock import check_delay, default_delay, gate_notice
-from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import LeaderDecorator
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.interrupts import interrupt_in
@@ -104,7 +103,6 @@ class Election:
         #: The number of hook calls that raised an exception.
         self.failures = 0
         self._caller = caller_of(coordinator)
-        warn_if_reserved(self._caller, "election", self.name)
         if on_stuck == "abort":
             warn_if_abort_is_late(self._caller, f"Election {self.name!r}", stop_timeout, lock_delay, ttl)
         self._candidate = Candidate(

@@ -478,6 +478,7 @@ def test_other_backends(backend, browser, request):
         page.until(lambda: page.jobs() == {"reports/nightly": "failing"} and page.texts("#problems a"))
         page.until(lambda: [row[:2] for row in page.rows("locks")] == [["checkout", "worker"]])
         assert f"stored in {backend}" in page.text("#seen")
+        assert ("not checked: shards" in page.text("#problems")) == (backend == "etcd")
         page.click("#problems a")
         page.until(lambda: "OSError: disk full" in page.text("pre"))
         click(page, "pause")

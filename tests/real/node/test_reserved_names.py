@@ -58,8 +58,8 @@ def test_a_family_of_locks_gets_one_warning(here, warned):
         ("job", "a/!/slots", lambda here, name: here.once(name, key="k")(work)),
         ("job", "a/!/key=b", lambda here, name: here.once(lambda: name, key="k")(work)()),
         ("job", "a/!/item=b", lambda here, name: here.schedule(name, YEARLY)),
-        ("election", "shards:a", lambda here, name: here.election(name)),
-        ("election", "shards:a", lambda here, name: here.leader_only(name)),
+        ("election", "shards:a", lambda here, name: here.election(name).volunteer()),
+        ("election", "shards:a", lambda here, name: here.leader_only(name)(work)()),
     ],
 )
 def test_each_use_warns_once(here, warned, use, name, call):
@@ -75,7 +75,7 @@ def test_async_uses_warn(here, warned):
             await node.locked(lambda: "update:a")(async_work)()
         await node.once(lambda: "a/!/slots", key="k")(async_work)()
         node.schedule("a/!/item=b", YEARLY)
-        node.election("shards:a")
+        node.election("shards:a").volunteer()
 
     asyncio.run(main())
     assert [name for _, name in warned()] == ["once:a", "update:a", "a/!/slots", "a/!/item=b", "shards:a"]
@@ -83,6 +83,7 @@ def test_async_uses_warn(here, warned):
 
 def test_inspection_and_similar_names_are_silent(here, warned):
     assert not here.lock("once:a").locked()
+    assert not here.election("shards:a").leader()
     assert not here.lock("shard:a/1").describe().holders
     with here.lock("shard:3"), here.lock("a/!/slots"):
         here.once("once:a", key="k")(work)()

@@ -102,7 +102,7 @@ def test_a_run_that_finishes_during_an_outage_is_not_logged_as_completed(caplog)
 
         declare(group, node, work, attempts=1)
         group.run(60)
-        (result,) = messages(caplog, "could not be recorded")
+        (result,) = messages(caplog, "returned, but does not count")
         assert "which took 0.000 s. No attempt is left." in result.getMessage()
         for claim in ("completed", "succeeded", "may be repeated", "Could not confirm"):
             assert not messages(caplog, claim)

@@ -54,7 +54,7 @@ def test_an_item_that_is_assigned_twice_has_one_owner_at_a_time():
 @pytest.mark.usefixtures("item_0_is_assigned_to_every_worker")
 def test_the_same_plan_without_a_common_lock_is_detected(monkeypatch):
     numbers = itertools.count()
-    monkeypatch.setattr(ownership, "lock_name", lambda name, item: f"shard:{name}/{item}-{next(numbers)}")
+    monkeypatch.setattr(ownership, "shard_lock", lambda name, item: f"shard:{name}/{item}-{next(numbers)}")
     with Deployment(count=5, members=1) as deployment, pytest.raises(AssertionError, match="two holders"):
         deployment.start(2)
 

@@ -116,7 +116,7 @@ LEASES = [
     mutant(
         "a session is never in jeopardy",
         "client-go",
-        (Lease, "state", "return JEOPARDY if age < self._length else SUSPENDED", "return SUSPENDED"),
+        (Lease, "state", "return JEOPARDY if self.is_valid(now) else SUSPENDED", "return SUSPENDED"),
         profile=held_locks,
     ),
     mutant(

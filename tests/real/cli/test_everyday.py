@@ -103,6 +103,11 @@ RUNS = "NAME KEY STATE TRIES BY BEGAN TOOK ERROR"
 LOCKS = "NAME MODE PERMITS OWNER TOKEN SLOT HELD WAITING DELAYED"
 BUSY = "lock 'mail' was not granted in time: held by 'web' (token <token>, for *"
 ENDS = "the session of web will end within 60 s; it holds billing, mail"
+STATUS = (
+    "failing: bills: The last attempt failed: ZeroDivisionError*\n\ngroup <group> ...\n\n"
+    "ELECTION LEADER CANDIDATES LAST FAILURE\nbeat web - -"
+)
+ONE_PROBLEM = Row("status -o json", '{*"problem_count": 1*}', eventually=True)
 
 TABLE = {
     "settings": Scenario(
@@ -246,17 +251,11 @@ TABLE = {
         ],
         own_shards,
     ),
-    "status": Scenario(
-        [
-            Row(
-                "status",
-                "failing: bills: The last attempt failed: ZeroDivisionError*\n\ngroup <group> ...\n\n"
-                "ELECTION LEADER CANDIDATES LAST FAILURE\nbeat web - -",
-                eventually=True,
-            ),
-            Row("status -o json", '{*"problem_count": 1*}', eventually=True),
-        ],
+    "status": Scenario([Row("status", STATUS, eventually=True), ONE_PROBLEM], fail_and_lead, on=WITH_MEMBERS),
+    "status of a store": Scenario(
+        [Row("status", f"{STATUS}\n\nnot checked: *", eventually=True), ONE_PROBLEM],
         fail_and_lead,
+        on=tuple(one for one in DEPLOYMENTS if one not in WITH_MEMBERS),
     ),
     "members": Scenario([Row("members", "NAME VOTES ADDRESS\na yes tcp://*"), Row("leader", "a")], on=WITH_MEMBERS),
 }

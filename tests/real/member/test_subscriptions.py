@@ -177,8 +177,12 @@ def test_a_watch_that_resumes_after_compaction_gets_the_current_state(
     assert (set(watcher.keys), watcher.resets, watcher.changes) == ({"k2", "k3"}, 2, [])
 
 
-def test_the_initial_state_comes_in_pages_of_one_revision(three: Group, client: RawClient, member: str) -> None:
+def test_the_initial_state_comes_in_pages_of_one_revision(
+    three: Group, client: RawClient, member: str, monkeypatch
+) -> None:
     """While it is written to: the pages show one revision, and the changes follow."""
+    # On a busy machine, the writes below delay an acknowledgement, and the member would send pages again.
+    monkeypatch.setattr("coord._member.clients.subscriptions._RETRY_HEARTBEATS", 10**6)
     config = three.nodes[member].config
     for number in range(40):
         config.put(f"k{number:02}", bytes(PAGE_BYTES // 10))

@@ -118,8 +118,8 @@ def test_the_problem_is_listed_or_declared_as_not_checked(row, backend, site, mo
         return f"\n{row.kind}: {caused.name}: " in f"\n{text}"
 
     def prints_unchecked(text):
-        lines = [line for line in text.splitlines() if "not checked: " in line]
-        return len(lines) == 1 and all(one["what"] in lines[0] for one in report["unchecked"])
+        line = "not checked: " + ", ".join(one["what"] for one in report["unchecked"])
+        return " ".join(text.split()).count(line) == 1  # `doctor` wraps its lines at the terminal's width
 
     readers = {REPORT: lambda: json.loads(caused.observer.health().report()), STATUS: site.status}
     for source in row.sources:

@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from operator import methodcaller
 from types import ModuleType, SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -126,7 +127,7 @@ def test_the_exit_of_a_signal_handler_without_code_is_not_a_failed_job():
     previous = signal.signal(signal.SIGUSR1, partial(lambda number, frame: sys.exit()))
     try:
         with pytest.raises(SystemExit):
-            asyncio.run(_catch_exit(job(), []))
+            asyncio.run(_catch_exit(Mock(), job(), []))
     finally:
         signal.signal(signal.SIGUSR1, previous)
 

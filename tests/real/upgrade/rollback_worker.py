@@ -14,7 +14,8 @@ import coord
 
 # The TTL is also the wait of a new elastic group.
 OPTIONS = coord.Options(session_ttl=20.0, default_timeout=60.0, snapshot_entries=100)
-IS_NEW = "lock_per_key" in inspect.signature(coord.Coordinator.once).parameters
+IS_NEW = hasattr(coord.Hold, "stopping")
+HAS_KEY_LOCKS = "lock_per_key" in inspect.signature(coord.Coordinator.once).parameters
 
 here = coord.from_env(**json.loads(sys.argv[1]), options=OPTIONS, registry=None)
 journal = os.open(sys.argv[2], os.O_WRONLY | os.O_APPEND)
@@ -29,7 +30,7 @@ def tick(due):
     record("tick", due.timestamp())
 
 
-@here.once("charge", key="unused", **({"lock_per_key": True} if IS_NEW else {}))
+@here.once("charge", key="unused", **({"lock_per_key": True} if HAS_KEY_LOCKS else {}))
 def charge(key):
     record("charge", key)
     time.sleep(0.1)

@@ -371,8 +371,11 @@ def test_table(group, name, monkeypatch):
 
 def test_every_everyday_command_is_tested():
     section = output("--help").partition("--- Everyday use ---")[2].partition("---")[0]
-    tested = {row.command.split()[0] for one in TABLE.values() if one.on == DEPLOYMENTS for row in one.rows}
-    assert set(re.findall(r"(?m)^ {4}(\S+)", section)) == tested | {"worker"}
+    commands = [
+        {row.command.split()[0] for one in TABLE.values() if deployment in one.on for row in one.rows}
+        for deployment in DEPLOYMENTS
+    ]
+    assert set(re.findall(r"(?m)^ {4}(\S+)", section)) == set.intersection(*commands) | {"worker"}
 
 
 @pytest.mark.parametrize(("store", "code"), [("PostgreSQL", 1), ("etcd", 2)])

@@ -21,11 +21,13 @@ WARNING = "warning"
 NOTICE = "notice"
 
 #: The kinds that concern the members and the quorum.
-MEMBER_KINDS = "quorum", "refused", "disk", "member down", "member behind", "unknown"
+MEMBER_KINDS = "quorum", "refused", "disk", "member down", "member unstable", "member behind", "link", "unknown"
 #: Causes come before their symptoms.
 KINDS = (
     "unreachable",
     *MEMBER_KINDS,
+    "writes",
+    "clock",
     "moved",
     "stale",
     "delayed",

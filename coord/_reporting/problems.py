@@ -43,7 +43,7 @@ def find_problems(facts: Facts) -> list[Problem]:
 def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
     """Yield the parts that could have a problem on this backend, and about which `facts` has no information."""
     if facts.backend == "members" and (facts.members is None or facts.unreachable):
-        yield Unchecked("members", MEMBER_KINDS)
+        yield Unchecked("members", (*MEMBER_KINDS, "clock"))
     if facts.backend != "etcd" and (facts.moved_to is None or facts.grant_delay is None):
         yield Unchecked("moves and grant delays", ("moved", "delayed"))
     if facts.jobs is None:

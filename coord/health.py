@@ -102,6 +102,8 @@ class Health(ABC):
         """Return the report with its problems. Waits up to `seconds` for the jobs."""
         report, listing, problem = self._with_jobs(seconds)
         facts = replace(facts_in(report), stale=problem, unserved=self._caller.serving.unserved)
+        if (loop := self._caller.loop) is not None:
+            facts = replace(facts, failed_writes=loop.failed_writes.count)
         if listing is not None:
             facts = replace(facts, jobs=listing.jobs)
             # An outdated listing must not look like a recovery, so its own time applies.

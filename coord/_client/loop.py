@@ -24,6 +24,7 @@ from typing import Any
 
 from coord._client.conditions import RESPONSE_SECONDS, ConditionWaiters, LoopCall
 from coord._client.engine import Engine
+from coord._client.failed_writes import FailedWrites
 from coord._client.proposals import Maker, Proposal
 from coord._client.reads import Read
 from coord._client.shared_thread import Guest, Iterations, share
@@ -123,6 +124,7 @@ class Loop:
         self._executors: list[Dispatcher] = []
         #: Called on the loop thread about once a second, without causing an extra wake-up.
         self.periodic_tasks: list[Callable[[], None]] = []
+        self.failed_writes = FailedWrites()
         self._periodic_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
         self.at_end: list[Callable[[], None]] = []
@@ -594,6 +596,10 @@ class Loop:
         self._periodic_due = now + _PERIODIC_SECONDS
         for executor in (self.dispatcher, *self._executors):
             executor.ensure_started()  # an earlier attempt to start its thread may have failed
+        engine = self.engine
+        self.failed_writes.update(
+            now, engine.counters.proposals_answered, engine.numbering.given_up, engine.own.is_valid
+        )
         for chore in self.periodic_tasks:
             chore()
 

@@ -9,6 +9,7 @@ from typing import Any, Literal, NamedTuple
 from coord._records.work import Work
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.job_status import JobStatus
+from coord._reporting.quota_rows import QuotaRow
 from coord._reporting.rows import FailureRow, LockRow, Rows, ShardSetRow, VacancyRow
 
 BackendName = Literal["members", "postgresql", "etcd"]
@@ -33,6 +34,14 @@ class Facts:
     #: Why the facts may be out of date, or "".
     stale: str = ""
     members: GroupFacts | OldMember | None = None
+    #: Why PostgreSQL or etcd accepts no write although it answers reads, or "".
+    write_error: str | None = None
+    #: Whether `write_error` comes from this process's own writes, which proves nothing about other processes.
+    is_own_write_error: bool = False
+    #: The quotas that are full or nearly full.
+    quotas: list[QuotaRow] | None = None
+    #: See `FailedWrites.count`.
+    failed_writes: int = 0
     #: The address to which the group is moving or has moved.
     moved_to: str | None = None
     #: Seconds until the group grants locks.
@@ -43,6 +52,8 @@ class Facts:
     counts_timeouts: bool = False
     elections: Rows[LockRow] | None = None
     vacancies: list[VacancyRow] | None = None
+    #: Whether `vacancies` covers only the log since the last snapshot.
+    lacks_old_vacancies: bool = False
     shards: Rows[ShardSetRow] | None = None
     failures: list[FailureRow] | None = None
     jobs: Mapping[str, JobStatus] | None = None
@@ -70,7 +81,13 @@ def report_fields(facts: Facts) -> dict[str, Any]:
             fields |= {f"{noun}s": rows.listed, f"{noun}_count": rows.total}
     if facts.moved_to is not None:
         fields["moved_to"] = facts.moved_to or None  # in the JSON, null means that the group has not moved
-    others = {"vacant_elections": facts.vacancies, "grants_delayed_s": facts.grant_delay, "failures": facts.failures}
+    others = {
+        "vacant_elections": facts.vacancies,
+        "grants_delayed_s": facts.grant_delay,
+        "failures": facts.failures,
+        "write_error": facts.write_error,
+        "scarce_quotas": facts.quotas,
+    }
     return fields | {name: value for name, value in others.items() if value is not None}
 
 
@@ -83,6 +100,9 @@ def facts_in(report: Mapping[str, Any]) -> Facts:
         backend=backend,
         unreachable=report.get("problem", ""),
         members=members_in(report) if backend == "members" else None,
+        write_error=report.get("write_error"),
+        is_own_write_error=backend == "postgresql",
+        quotas=report.get("scarce_quotas"),
         moved_to=(report["moved_to"] or "") if "moved_to" in report else None,
         grant_delay=report.get("grants_delayed_s"),
         locks=_rows_in(report, "lock"),

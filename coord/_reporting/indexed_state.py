@@ -10,7 +10,7 @@ from coord._platform.clock import clock
 from coord._reporting.job_index import JobIndex, JobMember
 from coord._reporting.schedule_index import ScheduleIndex
 from coord._reporting.shard_index import ShardIndex
-from coord._reporting.vacancies import Vacancies
+from coord._reporting.vacancies import ElectionAges, Vacancies
 
 
 class IndexedState(JobMember, Protocol):
@@ -29,12 +29,12 @@ class IndexedState(JobMember, Protocol):
 class IndexedCopy:
     """Implements `IndexedState` for a state that does not belong to a member."""
 
-    def __init__(self, machine: Machine, group_time: Callable[[], int]) -> None:
+    def __init__(self, machine: Machine, group_time: Callable[[], int], election_ages: ElectionAges = dict) -> None:
         self.machine = machine
         self.job_index = JobIndex(machine.store)
         self.schedule_index = ScheduleIndex(machine.store)
         self.shard_index = ShardIndex(machine)
-        self.vacancies = Vacancies(machine, clock)
+        self.vacancies = Vacancies(machine, clock, election_ages)
         self._group_time = group_time
 
     def group_time(self) -> int:

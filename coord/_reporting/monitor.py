@@ -10,6 +10,7 @@ from dataclasses import replace
 from coord._client.loop import Loop
 from coord._platform.logs import Log
 from coord._records.job_pause import last_pauses
+from coord._reporting.episodes import Episodes
 from coord._reporting.facts import BackendName, Facts
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord._reporting.group_facts import GroupFacts
@@ -31,23 +32,27 @@ _WORK_SECONDS_MAX = 60.0
 
 
 class ProblemLog:
-    """Logs each lasting problem once, and again when it clears."""
+    """Logs each lasting or intermittent problem once, and again when it clears."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         #: By kind and subject.
-        self._since: dict[tuple[str, Subject], float] = {}
+        self._episodes: dict[tuple[str, Subject], Episodes] = {}
         self._logged: dict[tuple[str, Subject], Problem] = {}
 
     def update(self, problems: Sequence[Problem], now: float, *, knows_members: bool = True) -> None:
         """Compare `problems` with the previous list. `knows_members` is false without the leader's assessment."""
         current = {(problem.kind, problem.subject): problem for problem in problems}
-        self._since = {key: self._since.get(key, now) for key in current}
         troubled = {problem.subject for problem in problems if _is_from_leader(problem)}
-        for key, problem in list(self._logged.items()):
+        present = set(current)
+        for key, problem in self._logged.items():
             # A member's problem has not cleared if it is merely unknown here, or has turned into another one.
-            may_persist = _is_from_leader(problem) and (not knows_members or problem.subject in troubled)
-            if key not in current and not may_persist:
+            if _is_from_leader(problem) and (not knows_members or problem.subject in troubled):
+                present.add(key)
+        for key in present | self._episodes.keys():
+            self._episodes.setdefault(key, Episodes()).update(key in present, now)
+        for key, problem in list(self._logged.items()):
+            if self._episodes[key].has_cleared(now):
                 del self._logged[key]
                 _log.log(
                     _level(problem),
@@ -59,9 +64,10 @@ class ProblemLog:
                 )
         for key, problem in current.items():
             has_room = len(self._logged) < LISTED_MAX
-            if key not in self._logged and has_room and now - self._since[key] >= LASTING_SECONDS:
+            if key not in self._logged and has_room and self._episodes[key].duration() >= LASTING_SECONDS:
                 self._logged[key] = problem
                 _log.log(_level(problem), "%s: problem: %s", self._name, str(problem), kind=problem.kind)
+        self._episodes = {key: episodes for key, episodes in self._episodes.items() if episodes}
 
 
 class ProblemMonitor:
@@ -74,6 +80,7 @@ class ProblemMonitor:
         copy: IndexedState,
         facts: Callable[[], GroupFacts] | None = None,
         is_reporter: Callable[[], bool] = lambda: True,
+        write_error: Callable[[], str] = lambda: "",
     ) -> None:
         """`facts` is None if the group has no members. `is_reporter` selects one process on each host for the log."""
         self._loop = loop
@@ -82,6 +89,7 @@ class ProblemMonitor:
         self._facts = facts
         self._backend: BackendName = "postgresql" if facts is None else "members"
         self._is_reporter = is_reporter
+        self._write_error = write_error
         self._group_log = ProblemLog(loop.name)
         self._work_log = ProblemLog(loop.name)
         self._of_work: list[Problem] = []
@@ -95,10 +103,20 @@ class ProblemMonitor:
         if loop.engine.own.leaving or loop.engine.failure is not None:
             return
         members = None if self._facts is None else self._facts()
-        unreachable = "This process cannot use the database." if members is None and not loop.engine.can_send else ""
-        facts = Facts(group=self._group, backend=self._backend, members=members, unreachable=unreachable)
-        # In an outdated copy, every schedule seems overdue.
-        if now >= self._work_due and loop.engine.can_send and not facts.why_outdated:
+        write_error = self._write_error()
+        is_unreachable = members is None and not loop.engine.can_send and not write_error
+        unreachable = "This process cannot use the database." if is_unreachable else ""
+        facts = Facts(
+            group=self._group,
+            backend=self._backend,
+            members=members,
+            unreachable=unreachable,
+            write_error=write_error,
+            is_own_write_error=True,
+            failed_writes=loop.failed_writes.count,
+        )
+        # In an outdated copy, or without writes, every schedule seems overdue.
+        if now >= self._work_due and loop.engine.can_send and not facts.why_outdated and not write_error:
             self._check_work(now)
         of_group = find_problems(facts)
         if (problems := of_group + self._of_work) != self._problems:

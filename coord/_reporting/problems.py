@@ -20,9 +20,12 @@ from coord._reporting.problem_kinds import (
     Subject,
 )
 from coord._reporting.work_problems import work_problems
+from coord._reporting.write_problems import failed_writes_problem, refuses_writes, store_problems
 
 #: An outdated copy cannot show these kinds, because the other hosts may be running every schedule and election.
 _NEEDS_CURRENT_STATE = "overdue", "no candidate"
+#: A store that refuses writes causes these kinds even if the application is healthy, so their remedies would mislead.
+_NEEDS_WRITES = "unserved", "no candidate", "overdue", "lock wait"
 
 
 class Unchecked(NamedTuple):
@@ -37,6 +40,10 @@ def find_problems(facts: Facts) -> list[Problem]:
     found = [*_of_group(facts), *work_problems(facts)]
     if facts.why_outdated:
         found = [problem for problem in found if problem.kind not in _NEEDS_CURRENT_STATE]
+    if refuses_writes(facts):
+        found = [problem for problem in found if problem.kind not in _NEEDS_WRITES]
+    if facts.failed_writes and not any(problem.severity == CRITICAL for problem in found):
+        found.append(failed_writes_problem(facts))
     return sorted(found, key=lambda problem: (problem.severity != CRITICAL, KINDS.index(problem.kind)))
 
 
@@ -46,6 +53,12 @@ def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
         yield Unchecked("members", (*MEMBER_KINDS, "clock"))
     if facts.backend != "etcd" and (facts.moved_to is None or facts.grant_delay is None):
         yield Unchecked("moves and grant delays", ("moved", "delayed"))
+    if facts.backend != "members" and facts.write_error is None:
+        yield Unchecked("whether the database accepts writes", ("writes",))
+    if facts.backend != "etcd" and facts.quotas is None:
+        yield Unchecked("quotas", ("writes",))
+    if refuses_writes(facts):
+        yield Unchecked("work that the refused writes may delay", _NEEDS_WRITES)
     if facts.jobs is None:
         yield Unchecked("jobs", ("failing", "unserved", "overdue", "paused"))
     elif facts.why_outdated:
@@ -56,6 +69,8 @@ def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
         yield Unchecked("shards", ("unserved",))
     if facts.vacancies is None or facts.why_outdated:
         yield Unchecked("elections without a candidate", ("no candidate",))
+    elif facts.lacks_old_vacancies:
+        yield Unchecked("elections without a candidate since before the last snapshot", ("no candidate",))
     if facts.locks is None:
         yield Unchecked("locks", ("lock wait",))
     elif not facts.counts_timeouts:
@@ -73,13 +88,15 @@ def grant_delay(group: str, seconds: float) -> Problem:
 def _of_group(facts: Facts) -> Iterator[Problem]:
     group = Subject("group", facts.group)
     if facts.unreachable:
-        remedy = "Check this process's log, and run `coord doctor`."
+        server = "member" if facts.backend == "members" else "database"
+        remedy = f"Check that the {server} is running and reachable from this host, and check its log."
         yield Problem("unreachable", group, facts.unreachable, remedy, CRITICAL, PROCESS)
     else:
         if isinstance(facts.members, OldMember):
             yield from _of_old_member(group, facts.members)
         elif facts.members is not None:
             yield from member_problems(facts.group, facts.members)
+        yield from store_problems(facts)
         if facts.stale:
             text = f"{facts.stale} This list may be incomplete, and the other data is this host's old view."
             yield Problem("stale", group, text, "Retry, or check another host.", WARNING, HOST)
@@ -94,7 +111,8 @@ def _of_group(facts: Facts) -> Iterator[Problem]:
 def _of_old_member(group: Subject, member: OldMember) -> Iterator[Problem]:
     if not member.has_leader:
         text = f"Member {member.name!r} has no known leader."
-        yield Problem("quorum", group, text, "Run `coord status` on each host.", CRITICAL, HOST)
+        remedy = "Check that a majority of the members is running, and that this host can reach them."
+        yield Problem("quorum", group, text, remedy, CRITICAL, HOST)
     elif not member.is_alone:
         text = f"Member {member.name!r} runs coord 0.5.0 or earlier, so the health of the members is unknown here."
         yield Problem("unknown", group, text, "Finish the upgrade.", NOTICE, HOST)

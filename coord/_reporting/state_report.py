@@ -21,6 +21,7 @@ from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
 from coord._reporting.indexed_state import IndexedState
 from coord._reporting.job_index import job_summaries
+from coord._reporting.quota_rows import scarce_quotas
 from coord._reporting.rows import HolderRow, LockRow, Rows, ShardSetRow, TimeoutsRow
 from coord._reporting.sessions import session_rows
 
@@ -71,6 +72,7 @@ def work_facts(copy: IndexedState) -> Facts:
     return replace(
         facts,
         counts_timeouts=True,
+        quotas=scarce_quotas(machine),
         vacancies=[{"name": name, "vacant": seconds} for name, seconds in vacant.items()],
         shards=Rows([_shard_set(one) for one in shards[:ROWS_MAX]], len(shards)),
         grant_delay=machine.locks.gate.remaining(now) / NANOSECONDS,

@@ -38,7 +38,7 @@ def findings(settings: Settings) -> Iterator[Finding]:
             fix = "Run the SQL from `coord schema --role ROLE` as the database's owner."
             yield Finding("database", ERROR, f"{found}, and the role may not create it", _WHY_DATABASE, fix)
     except CoordError as error:
-        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Correct this, and run the command again.")
+        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Check the URL, the server and its log.")
 
 
 def _check_server(database: Database) -> Iterator[Finding]:
@@ -115,4 +115,4 @@ def _check_group(database: Database) -> Iterator[Finding]:
     )
     delays = notices(summary)
     yield warn_unless("group", not delays, ". ".join([found, *delays]), why, "Start the application, and wait.")
-    yield from problem_findings(with_problems(summary, state))
+    yield from problem_findings(with_problems(database, summary, state))

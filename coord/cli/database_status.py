@@ -30,18 +30,18 @@ def summaries(settings: Settings) -> Generator[Summary | CommandError, None, Non
             with closing(open_database(settings)) as database:
                 state, is_intact = database.load()
                 while state.last.position:
-                    yield with_problems(summarize(database, state, is_intact), state)
+                    yield with_problems(database, summarize(database, state, is_intact), state)
                     state, is_intact = database.load(state)
                 raise CommandError(f"{no_group(database)} {listed_groups(database.groups())}")
         except (CoordError, CommandError) as error:
             yield CommandError(str(error), exit_code(error))
 
 
-def with_problems(summary: Summary, state: LogState) -> Summary:
+def with_problems(database: Database, summary: Summary, state: LogState) -> Summary:
     from coord._backends.postgres.monitoring import stored_problems  # needs the driver
 
     live = {session["owner"] for session in summary["sessions"] if _state_of(session) == "live"}
-    return summary | stored_problems(summary["group"], state.machine, summary["idle_s"], live)
+    return summary | stored_problems(summary["group"], state, summary["idle_s"], live, database.write_error(state.last))
 
 
 def summarize(database: Database, state: LogState, is_intact: bool) -> Summary:

@@ -206,7 +206,7 @@ class Applier:
         process = self._process
         machine = self.state.machine
         changes = machine.take_changes() if machine.pending_changes else ()
-        events = machine.take_lock_events()
+        events = self.state.take_lock_events()
         if notify:
             if changes or any(event.name.startswith(ELECTION) for event in events):
                 self.to_notify.add(process.identity.fingerprint)

@@ -104,7 +104,13 @@ class PostgresBackend(StoreBackend):
         if not loop.when(lambda: not engine.freshness.is_blank or None, deadline):
             return False
         if self.is_watched:  # a command does not log the application's problems
-            monitor = ProblemMonitor(loop, self._caller.group, engine.indexes, is_reporter=engine.is_first_on_host)
+            monitor = ProblemMonitor(
+                loop,
+                self._caller.group,
+                engine.indexes,
+                is_reporter=engine.is_first_on_host,
+                write_error=lambda: engine.write_error,
+            )
             loop.periodic_tasks.append(monitor)
         if engine.is_compacting:
             # Processes that exit without stopping would otherwise never complete a snapshot.

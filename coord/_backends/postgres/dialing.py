@@ -84,11 +84,15 @@ class Dialed:
         except psycopg.Error as error:
             if error.sqlstate is None:
                 raise
+        self.roll_back()
+        return None
+
+    def roll_back(self) -> None:
+        """Make the connection usable again after the server has rejected a statement."""
         self._await_rows()
         if self._raw.transaction_status != pq.TransactionStatus.IDLE:
             self.results.send("ROLLBACK")
             self._await_rows()
-        return None
 
     def _await_rows(self) -> list[Result]:
         raw = self._raw

@@ -58,7 +58,32 @@ class Database:
         try:
             return self.login.dialed.run(_IDLE_LIMIT + statements)
         except psycopg.Error as error:
-            raise Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.") from None
+            raise self._unavailable(error) from None
+
+    def _unavailable(self, error: psycopg.Error) -> Unavailable:
+        return Unavailable(f"A request to {self.address.shown} failed: {describe(self.address, error)}.")
+
+    def write_error(self, last: RowId) -> str | None:
+        """Return why no row can be appended after `last`, "" if one can, or None if this role may not try."""
+        dialed = self.login.dialed
+        try:
+            dialed.run(sql.trial_append(self.literal, last))
+        except psycopg.Error as error:
+            refusal = error
+        else:
+            return ""
+        if refusal.sqlstate is None:
+            raise self._unavailable(refusal)
+        try:
+            dialed.roll_back()
+        except psycopg.Error:
+            raise self._unavailable(refusal) from None
+        if isinstance(refusal, psycopg.errors.InsufficientPrivilege):
+            return None
+        # In a busy group, the trial can time out while other writes succeed.
+        page = self._ask(Read(last))
+        has_progressed = isinstance(page, Page) and page.head > last.position
+        return "" if has_progressed else describe(self.address, refusal)
 
     def facts(self) -> dict[str, Any]:
         """Return the server's settings, its Unix time, and the size of the tables of all groups."""
@@ -94,10 +119,7 @@ class Database:
             state = state or self._download()
             while isinstance(page := self._ask(Read(state.last)), Page) and page.is_known:
                 for row in page.rows:
-                    state.apply(row)
-                state.machine.drop_changes()
-                state.machine.take_lock_events()
-                state.machine.take_session_events()
+                    state.replay(row)
                 if state.last.position == page.head:
                     return state, page.is_intact
             if isinstance(page, Page) and page.head == CLAIM_POSITION:

@@ -81,6 +81,10 @@ class PostgresEngine(EngineBase):
         self.outbox = self._composer.outbox
         self._lifecycle = Lifecycle(link, options, background, rng, now)
         self._housekeeping_due = now
+        #: Why appends keep failing although logins and reads succeed, or "".
+        self.write_error = ""
+        self._is_appending = False
+        self._has_append_failed = False
 
     def watch_neighbours(self) -> None:
         """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
@@ -93,7 +97,7 @@ class PostgresEngine(EngineBase):
     @cached_property
     def indexes(self) -> IndexedCopy:
         """The indexes that the page, the metrics and the log share."""
-        return IndexedCopy(self.machine, self.group_time)
+        return IndexedCopy(self.machine, self.group_time, lambda: self.state.election_ages(self.group_time()))
 
     def forgo_upgrades(self) -> None:
         """Leave the schema and the protocol version as they are."""
@@ -237,6 +241,7 @@ class PostgresEngine(EngineBase):
             self._lifecycle.dial(self.freshness.is_blank and self._composer.may_upgrade, self._dialed)
         elif self._lifecycle.may_send(self.now) and (request := self._next_request()) is not None:
             self.counters.frames_sent += 1
+            self._is_appending = isinstance(request, links.Read) and bool(request.body)
             self._lifecycle.send(request, self.now)
             self._check_connection()
 
@@ -256,6 +261,10 @@ class PostgresEngine(EngineBase):
 
     def _check_connection(self) -> None:
         if self._lifecycle.detect_loss(self.now):
+            # A single failure may be a lost connection. Before the second one, a login and a read have succeeded.
+            self.write_error = self.link.problem if self._is_appending and self._has_append_failed else ""
+            self._has_append_failed = self._is_appending
+            self._is_appending = False
             self._applier.disconnected()
             self._composer.disconnected()
             if self.link.is_schema_missing:  # a new process may create an empty group at any time
@@ -273,6 +282,10 @@ class PostgresEngine(EngineBase):
         self._check_connection()
 
     def _on_response(self, response: Page | links.Fetched) -> None:
+        if self._is_appending:
+            self.write_error = ""
+            self._is_appending = False
+            self._has_append_failed = False
         follower = self._follower
         pending = self._composer.pending
         if pending is not None and isinstance(response, Page) and pending.head == math.inf:

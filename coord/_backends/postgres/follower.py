@@ -112,12 +112,8 @@ class Follower:
         rebuilt = self._rebuilt
         self.has_created_group |= page.appended == 1
         for row in page.rows:
-            (self._apply if rebuilt is None else rebuilt.apply)(row)
+            (self._apply if rebuilt is None else rebuilt.replay)(row)
         state = rebuilt or self.state
-        if rebuilt is not None:
-            rebuilt.machine.drop_changes()
-            rebuilt.machine.take_lock_events()
-            rebuilt.machine.take_session_events()
         is_usable = page.is_intact and (rebuilt is None or self._may_replace(rebuilt))
         is_at_head = state.last.position == page.head
         self._needs_epoch = is_at_head and not is_usable

@@ -132,7 +132,11 @@ def _connect(address: Address) -> Dialed:
 
 
 def _read_only(address: Address) -> CoordError:
-    return ConfigurationError(f"{address.shown} is a standby or is read-only. Use the address of the primary.")
+    return ConfigurationError(
+        f"{address.shown} is a standby or is read-only. If it is a standby, use the address of the primary. Otherwise, "
+        "turn off default_transaction_read_only for the server, the database and the role. Some providers turn that "
+        "setting on when the disk is nearly full."
+    )
 
 
 def _check_server(dialed: Dialed, address: Address) -> None:

@@ -9,10 +9,9 @@ from typing import Any, cast
 
 from coord._backends.metric_readers import WorkerReader, with_state
 from coord._backends.postgres.engine import PostgresEngine
-from coord._backends.postgres.state import TERM
+from coord._backends.postgres.state import TERM, LogState
 from coord._client.loop import Loop
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
 from coord._features.jobs.config_source import ConfigSource
@@ -30,19 +29,30 @@ from coord.metrics.by_name import MetricsReading
 from coord.metrics.families import Sample, client_sample
 
 
-def stored_problems(group: str, machine: Machine, idle: float, live: Container[str]) -> dict[str, Any]:
+def stored_problems(
+    group: str, state: LogState, idle: float, live: Container[str], write_error: str | None
+) -> dict[str, Any]:
     """Return the result of `status_fields` for a state that was loaded without a session.
 
     `idle` is the seconds since the last write. `live` contains the owners whose sessions are not overdue. The others
     remain in the state until a running process expires them.
     """
-    copy = IndexedCopy(machine, lambda: machine.time + int(idle * NANOSECONDS))
+    machine = state.machine
+    now = machine.time + int(idle * NANOSECONDS)
+    copy = IndexedCopy(machine, lambda: now, partial(state.election_ages, now))
     jobs = HistoryCache().list_jobs(ConfigSource(machine.store, partial(job_holders, copy)))
     for job in jobs.values():
         job.workers = [worker for worker in job.workers if worker in live]
     owners = {shown(session.owner) for session in machine.sessions.values()}
-    # Only a running process remembers the elections that have lost their candidates.
-    facts = replace(work_facts(copy), group=group, backend="postgresql", jobs=jobs, owners=owners, vacancies=None)
+    facts = replace(
+        work_facts(copy),
+        group=group,
+        backend="postgresql",
+        jobs=jobs,
+        owners=owners,
+        write_error=write_error,
+        lacks_old_vacancies=True,
+    )
     facts = with_failures(facts, read_failures(machine.store), timestamp())
     return status_fields(report_fields(facts) | problem_fields(facts))
 
@@ -62,10 +72,11 @@ class PostgresHealth(Health):
         return report
 
     def _build(self, engine: PostgresEngine) -> dict[str, Any]:
-        if not engine.can_send:
+        if not engine.can_send and not engine.write_error:
             raise Unavailable(f"PostgreSQL is unavailable: {engine.problem}")
         return {
             **state_report(engine.indexes, engine.counters),
+            "write_error": engine.write_error,
             "node": self._caller.name,
             "role": "client",
             "term": TERM,

@@ -40,6 +40,8 @@ _WITH_WARNINGS = "FROM set_config('client_min_messages', 'warning', true)"
 _PACKED_PAGE = "format('%s,%s,%s,%s', head, intact, known, encode(decode(page, 'hex'), 'base64')) AS p"
 #: What deleting a row costs in addition to its body, in bytes.
 _DELETE_OVERHEAD = 1024
+#: A trial row must not fit into a gap that is too small for ordinary rows. The server does not compress this size.
+_TRIAL_BYTES = 1024
 
 
 def literal(group: str) -> str:
@@ -120,6 +122,11 @@ def append(group: str, after: RowId, body: bytes, begins_epoch: bool) -> str:
         f"SELECT coord.append({group}, {after.position:d}, {after.wall:d}, {begins_epoch}, {_bytes(body)}) "
         f"{_WITH_WARNINGS}"
     )
+
+
+def trial_append(group: str, after: RowId) -> str:
+    """Return a message that appends a row and rolls it back, so that no process ever sees the row."""
+    return f"{_BEGIN}{append(group, after, bytes(_TRIAL_BYTES), begins_epoch=True)};ROLLBACK"
 
 
 def save(group: str, step: Save) -> str:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 import msgpack
 
 from coord._backends.backup.new_group import derive_initial_state, without_history
 from coord._backends.postgres.body import Body, check_protocol, damaged, decode
+from coord._backends.postgres.election_history import ElectionHistory
 from coord._backends.postgres.link import Row, RowId
 from coord._consensus.machine import command_checks, commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from coord._consensus.machine.lock_table import LockEvent
 from coord._consensus.machine.sessions import ending_key
 from coord._consensus.machine.state_machine import Machine, Outcome
 from coord._consensus.machine.state_snapshot import read_state
@@ -80,6 +82,7 @@ class LogState:
         #: By owner: the cluster time until which a process of an older release is expected back. Snapshots omit it,
         #: because 0.4.0 must read them, so it may affect only the rows that this process writes.
         self._awaited: dict[str, int] = {}
+        self._elections = ElectionHistory()
         self._weight = 0
         #: The clock of the last row's writer.
         self._clock = 0
@@ -144,6 +147,22 @@ class LogState:
         return bool(self.recovery.wait) or 0 < self.machine.locks.gate.opens_at == self._leases_end
 
     # -- applying rows
+
+    def replay(self, row: Row) -> None:
+        """Apply a row to a copy that has no watches or lock requests to notify."""
+        self.apply(row)
+        self.machine.drop_changes()
+        self.take_lock_events()
+        self.machine.take_session_events()
+
+    def take_lock_events(self) -> Sequence[LockEvent]:
+        events = self.machine.take_lock_events()
+        self._elections.record(events, self.last.wall)
+        return events
+
+    def election_ages(self, now: int) -> dict[str, float]:
+        """Return the seconds since each recently used election last changed. `now` is the cluster time."""
+        return self._elections.ages(self.last.wall + now - self.machine.time)
 
     def apply(self, row: Row) -> tuple[int, list[Outcome]]:
         """Apply the next row. Return the session that it renewed or 0, and the outcomes of its commands.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import json
 import shutil
 import signal
@@ -17,6 +18,7 @@ import pytest
 
 import coord
 from coord._consensus.storage.files import OsFiles
+from reporting.full_stores import refusing_writes
 from reporting.sites import EMBEDDED, OPTIONS, RARELY, fail, set_thresholds
 from support.etcd_servers import Etcd
 from support.node_group import Group
@@ -139,6 +141,20 @@ def lost_connection(site, monkeypatch):
     return Caused(client, site.group)
 
 
+def full_quota(site, monkeypatch):
+    web = site.join("web", options=replace(OPTIONS, max_keys=10))
+    keys = map(str, itertools.count())
+    with pytest.raises(coord.QuotaExceeded, match="max_keys"):
+        until(lambda: web.config.put(next(keys), 1) and False, "a full quota")
+    return Caused(web, site.group)
+
+
+def full_database(site, monkeypatch):
+    web = site.join("web")
+    site.enter_context(refusing_writes(site))
+    return Caused(web, site.group, lambda: web.config.put("flag", 1, timeout=0.1))
+
+
 def unreadable_jobs(site, monkeypatch):
     def time_out(config):
         raise coord.Unavailable("The read timed out.")
@@ -222,6 +238,13 @@ def abandoned_election(site, monkeypatch):
         # A process remembers only the elections that it has reported.
         until(lambda: json.loads(web.health().report()).get("elections"), "a report of the election")
     return Caused(web, "election 'beat'")
+
+
+def fast_rollout(site, monkeypatch):
+    set_thresholds(monkeypatch, VACANT_SECONDS=0.0)
+    with site.join("old") as old, old.election("beat").lead(MAX_WAIT):
+        pass
+    return Caused(site.join("new"), "election 'beat'")
 
 
 def hung_run(site, monkeypatch):

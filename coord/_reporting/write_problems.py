@@ -1,0 +1,57 @@
+"""The problems of a store that refuses writes, or soon will."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coord._reporting.facts import Facts
+from coord._reporting.problem_kinds import CRITICAL, GROUP, PROCESS, WARNING, Problem, Subject
+from coord._reporting.quota_rows import QuotaRow
+
+_DELETE_KEYS = "Delete unneeded keys"
+#: By option: what fails at the limit, and how to make room.
+_QUOTAS = {
+    "max_state_bytes": ("new keys and larger values", _DELETE_KEYS),
+    "max_keys": ("new keys", _DELETE_KEYS),
+    "max_sessions": ("new processes", "Stop unneeded processes"),
+    "max_lock_requests": ("new lock requests and job runs", "Release unneeded locks"),
+}
+#: A member of a later release may report further options.
+_OTHER_QUOTA = "some writes", "Reduce the usage"
+_POSTGRESQL_REMEDY = "Check the server's log. If its disk is full, free up space. The workers resume automatically."
+_ETCD_REMEDY = (
+    "For NOSPACE, delete unneeded keys with `etcdctl del`, then run `etcdctl compact REVISION`, `etcdctl defrag` and "
+    "`etcdctl alarm disarm`. For any other alarm, check the servers' logs."
+)
+
+
+def store_problems(facts: Facts) -> Iterator[Problem]:
+    group = Subject("group", facts.group)
+    if facts.write_error:
+        remedy = _ETCD_REMEDY if facts.backend == "etcd" else _POSTGRESQL_REMEDY
+        text = f"Writes, new locks and jobs fail, although reads work: {facts.write_error}."
+        yield Problem("writes", group, text, remedy, CRITICAL, PROCESS if facts.is_own_write_error else GROUP)
+    elif facts.quotas:
+        texts, remedies = zip(*map(_describe, facts.quotas), strict=True)
+        yield Problem("writes", group, " ".join(texts), " ".join(remedies))
+
+
+def failed_writes_problem(facts: Facts) -> Problem:
+    """Return the problem of unanswered writes. It is not critical, because they may have been applied late."""
+    text = f"The last {facts.failed_writes} writes of this process have failed or timed out."
+    servers = "members" if facts.backend == "members" else "database servers"
+    remedy = f"Check the errors of those calls, and the logs, disks and load of the {servers}."
+    return Problem("writes", Subject("group", facts.group), text, remedy, WARNING, PROCESS)
+
+
+def refuses_writes(facts: Facts) -> bool:
+    """Return whether the store may be keeping healthy workers from doing or registering their work."""
+    return bool(facts.write_error) or any(quota["is_full"] for quota in facts.quotas or ())
+
+
+def _describe(quota: QuotaRow) -> tuple[str, str]:
+    option = quota["option"]
+    refused, remedy = _QUOTAS.get(option, _OTHER_QUOTA)
+    state = "full" if quota["is_full"] else "nearly full"
+    text = f"The quota {option} is {state}: {quota['used']} of {quota['limit']}. At the limit, {refused} are refused."
+    return text, f"{remedy}, or raise {option} on every host."

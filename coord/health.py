@@ -10,13 +10,15 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from coord._client.remote.lock_probe import LockProbe
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
 from coord._features.dashboard.job_rows import attempt_row, item_rows, job_row
-from coord._features.elections.local_leader import LocalHost, why_not_elected
+from coord._features.elections.local_leader import LocalHost, ReadHolders, why_not_elected
 from coord._features.jobs.records import timestamp
 from coord._member.replica import Replica, member_of
 from coord._member.status import OLD_SECONDS
@@ -27,6 +29,7 @@ from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import cannot_commit, why_no_commit
 from coord._reporting.problem_fields import problem_fields
 from coord.errors import CoordError, Unavailable
+from coord.transports.zeromq import ZeroMQTransport
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -83,9 +86,14 @@ class Health(ABC):
     def _elected(self, election: str) -> str:
         """Check that a process of this host leads `election`."""
         try:
-            return why_not_elected(self._caller, self._started(), self._host(), election, PROBE_SECONDS)
+            loop = self._started()
+            return why_not_elected(self._caller, loop, self._host(), election, PROBE_SECONDS, self._other_members(loop))
         except CoordError as error:
             return str(error)
+
+    def _other_members(self, loop: Loop) -> ReadHolders | None:
+        """Return a way to ask the other members, if this process's own view cannot confirm anything now."""
+        return None  # a client switches to another member by itself
 
     def report(self) -> str:
         """Return the data for the status page as JSON.
@@ -186,6 +194,22 @@ class Health(ABC):
 
 
 class MemberHealth(Health):
+    def __init__(
+        self, caller: Caller, group: str, host: Callable[[], LocalHost] = LocalHost, probe: LockProbe | None = None
+    ) -> None:
+        super().__init__(caller, group, host)
+        self._probe = probe
+
+    def _other_members(self, loop: Loop) -> ReadHolders | None:
+        replica = member_of(loop)
+        # The addresses of the test kit's members do not exist.
+        if self._probe is None or not isinstance(loop.network, ZeroMQTransport) or replica.status.can_confirm_reads():
+            return None
+        members = [row.address for row in replica.status.members() if row.name != replica.core.name and row.address]
+        addresses = [*members, *replica.discovery.member_addresses()]
+        group_number = replica.identity.group_number or replica.discovery.found_group
+        return partial(self._probe.holders, addresses, group_number) if addresses else None
+
     def _why_not_ready(self, loop: Loop) -> str:
         replica = member_of(loop)
         if 0 < replica.options.max_clients <= len(replica.service.clients):

@@ -48,6 +48,10 @@ _HANDSHAKE_INTERRUPTED = (
 _FAILED = zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.HANDSHAKE_FAILED_PROTOCOL | zmq.Event.HANDSHAKE_FAILED_AUTH
 _MONITORED = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | _FAILED
 
+#: A peer that cannot decrypt a handshake closes it within this many seconds. libzmq reports a timeout, after 3 s, with
+#: the same event.
+_PROMPT_SECONDS = 2.0
+
 #: A dying process may close the connection before its listener, so a single probe is not enough. All probes together
 #: take a third of a second, far less than an election timeout, after which detection no longer helps.
 PROBES = 6
@@ -94,6 +98,7 @@ class Link:
     """
 
     __slots__ = (
+        "_connected_at",
         "_connection",
         "_dealer",
         "_dial_at",
@@ -138,6 +143,7 @@ class Link:
         self._target: Target | None = None
         #: The file descriptor of libzmq's connection, or -1.
         self._connection = -1
+        self._connected_at = math.inf
         #: Where the last connection led.
         self.reached: Target | None = None
         self._probe: Probe | None = None
@@ -320,6 +326,8 @@ class Link:
         for kind, value in _drain(self._monitor):
             if kind in (zmq.Event.CONNECTED, zmq.Event.DISCONNECTED):
                 self._connection = value if kind == zmq.Event.CONNECTED else -1
+            if kind == zmq.Event.CONNECTED:
+                self._connected_at = self._services.clock()
             if kind == zmq.Event.HANDSHAKE_SUCCEEDED and not self.up:
                 self._connected()
             elif kind == zmq.Event.DISCONNECTED and self.up:
@@ -350,6 +358,9 @@ class Link:
             self._report_failure(DENIED, _KEY_REJECTED)
             return True
         known = self._services.keys_of(self.peer)
+        is_late = self._services.clock() - self._connected_at > _PROMPT_SECONDS
+        if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL and is_late:
+            return False  # a timeout is not evidence about the key
         first = self.key not in self._failed_keys
         self._failed_keys.add(self.key)
         if kind == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL and first and known == [self.key]:

@@ -1,6 +1,6 @@
 """Determines with which members the leader can commit, and shares that result with the followers.
 
-Followers exchange no messages, so only the leader can know this. A follower requests the leader's assessment every few
+Followers exchange no entries, so only the leader can know this. A follower requests the leader's assessment every few
 seconds, and the leader also sends it after each change. Both use the wake-ups of the heartbeats.
 
 The exchange has no protocol version, because a new version would prevent a rollback. Instead, the request is a
@@ -11,7 +11,7 @@ request receives a `HealthReport`.
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence, Set
 from typing import NamedTuple
 
 from coord._consensus.raft.progress import SNAPSHOT, Progress
@@ -64,6 +64,18 @@ class _Subscription(NamedTuple):
 def failure_tolerance(quorums: Iterable[Sequence[str]], able: Container[str]) -> int:
     """Return how many of the `able` voters may fail. The result is negative if they are not a quorum."""
     return min(sum(name in able for name in voters) - majority(len(voters)) for voters in quorums)
+
+
+def tolerance_in_election(quorums: Sequence[Sequence[str]], able: Set[str], cuts: Sequence[Sequence[str]]) -> int:
+    """Return the `failure_tolerance` of the best subset of `able` in which no pair from `cuts` remains.
+
+    A single member that reaches all others is not enough, because its log may be too short for an election.
+    """
+    tolerance = failure_tolerance(quorums, able)
+    cut = next((pair for pair in cuts if set(pair) <= able), None)
+    if cut is None or tolerance < 0:
+        return tolerance
+    return max(tolerance_in_election(quorums, able - {name}, cuts) for name in cut)
 
 
 class Assessments:
@@ -186,7 +198,7 @@ class Assessments:
     def _condition_of(self, name: str) -> MemberCondition:
         core = self._replica.core
         if name == core.name:
-            return MemberCondition(name, DISK if self._replica.storage.full or core.disk_stalled() else HEALTHY, 0)
+            return MemberCondition(name, DISK if self._replica.has_disk_fault else HEALTHY, 0)
         progress = core.progress_of(name)
         if progress is None or not progress.has_answered(core.now - core.settings.election_timeout[1]):
             return MemberCondition(name, self._why_silent(name), _SILENCE_MAX)

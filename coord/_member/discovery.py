@@ -55,6 +55,8 @@ class Discovery:
     spare = False
     #: The number of the elastic group that last responded, or 0.
     found_group = 0
+    #: When a response last showed that the elastic group has a leader.
+    leader_seen_at = -math.inf
 
     def __init__(
         self,

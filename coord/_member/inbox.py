@@ -29,6 +29,7 @@ from coord._consensus.wire.frame_templates import header_key
 from coord._consensus.wire.peer_codec import CachedDecoder, decode
 from coord._consensus.wire.peer_messages import (
     NO_SESSION,
+    SURVEY_TERM,
     AnyMessage,
     ChangeRequest,
     ChangeResponse,
@@ -41,6 +42,7 @@ from coord._consensus.wire.peer_messages import (
     RecoveryMessage,
     Referral,
     SeedMessage,
+    SurveyReport,
 )
 from coord._member.assessments import Assessments
 from coord._member.clients.service import Service
@@ -53,6 +55,7 @@ from coord._member.referrals import Referrals
 from coord._member.refusals import Refusals
 from coord._member.registers import Registers
 from coord._member.state import ReplicaState
+from coord._member.survey import Survey
 from coord._platform.logs import Log
 from coord.transports.base import Arrival
 
@@ -78,7 +81,9 @@ class Inbox:
         registers: Registers,
         elastic: ElasticManager | None,
         assessments: Assessments,
+        survey: Survey,
     ) -> None:
+        self._survey = survey
         self._assessments = assessments
         self._service, self._joining, self._refusals = service, joining, refusals
         self._referrals, self._discovery, self._freshness = referrals, discovery, freshness
@@ -160,7 +165,9 @@ class Inbox:
                 replica.record_unknown_peer(sender)
             self._joining.step(sender, message)  # type: ignore[arg-type]
         elif isinstance(message, Keepalive):
-            if message.session == NO_SESSION:
+            if message.term == SURVEY_TERM:
+                self._survey.on_request(sender, message)
+            elif message.session == NO_SESSION:
                 self._assessments.on_request(sender, message)
             elif message.term == replica.core.term and replica.leader_tasks is not None:
                 replica.leader_tasks.record_follower([message.session], sender.name)
@@ -174,6 +181,8 @@ class Inbox:
             replica.own.answered(message.session, message.number, message.alive)
         elif isinstance(message, HealthReport):
             self._assessments.on_report(sender, message)
+        elif isinstance(message, SurveyReport):
+            self._survey.on_report(sender, message)
         elif isinstance(message, Introduction):
             self._joining.introduced(sender, message)
             self._referrals.answer(sender, message)

@@ -54,8 +54,8 @@ def metric_values_of(loop: Loop) -> dict[str, float]:
     contact = core.quorum_contact() if core.role == LEADER else core.leader_contact
     if contact > float("-inf"):
         found["leader_contact"] = time.time() - (now - contact)
-    if core.role == LEADER and (assessment := replica.assessments.current()) is not None:
-        found["failure_tolerance"] = assessment.tolerance
+    if core.role == LEADER and (assessment := replica.status.facts()["assessment"]) is not None:
+        found["failure_tolerance"] = assessment["tolerance"]
     return {name: float(value) for name, value in (found | _elastic_values(replica)).items()}
 
 

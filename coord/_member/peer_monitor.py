@@ -40,8 +40,7 @@ class PeerMonitor:
         self.check_paused: Callable[[str, float], None] = _skip_check
         #: When the current silence started, when the last check was made, and when the next check is due.
         self._silent_since = self._checked_at = self._check_at = -math.inf
-        #: The peers to which the transport has a connection. Followers exchange no messages, so this is all that they
-        #: know about each other.
+        #: The peers to which the transport has a connection.
         self.connected: set[str] = set()
         #: Why there is no connection to a member, if either side does not trust the other's CURVE key.
         self.denied: dict[str, str] = {}

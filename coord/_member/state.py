@@ -101,6 +101,11 @@ class ReplicaState(EngineBase):
     def is_sole_voter(self) -> bool:
         return self.core.lone
 
+    @property
+    def has_disk_fault(self) -> bool:
+        """Whether the log cannot be written, because the disk is full or stalled."""
+        return self.storage.full or self.core.disk_stalled()
+
     def group_time(self) -> int:
         """Return the estimated cluster time in nanoseconds. A follower may be one keepalive interval behind."""
         core = self.core

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coord._consensus.raft.quorum import majority
 from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
 from coord._consensus.wire.peer_messages import HEALTHY, RESPONSIVE
-from coord._member.assessments import Assessment, Assessments, failure_tolerance
+from coord._member.assessments import Assessment, Assessments, failure_tolerance, tolerance_in_election
 from coord._member.discovery import Discovery
 from coord._member.freshness import Freshness
 from coord._member.joining import Joining
@@ -19,6 +19,7 @@ from coord._member.local_copy import FIRST_COPY_SECONDS
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.refusals import Refusals
 from coord._member.state import ReplicaState
+from coord._member.survey import Survey
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
 from coord.errors import Unavailable
 
@@ -51,7 +52,9 @@ class ReplicaStatus:
         peer_monitor: PeerMonitor,
         discovery: Discovery,
         assessments: Assessments,
+        survey: Survey,
     ) -> None:
+        self.survey = survey
         self._assessments = assessments
         self._first_read_at = math.inf
         self._freshness, self._joining, self._refusals = freshness, joining, refusals
@@ -179,9 +182,27 @@ class ReplicaStatus:
             return why
         refusals = self._refusals.from_other_groups.copy()
         reasons = [*self._denials()[:1], *list(refusals.values())[:1]]
-        if silent := [name for name in self.silent_members() if name not in refusals]:
+        if silent := [name for name in self._unresponsive_members() if name not in refusals]:
             reasons.insert(0, f"there is no response from {', '.join(silent)}")
+        reports = self.survey.recent_reports()
+        if serving := [name for name in reports if reports[name].serves_writes]:
+            reasons.append(f"the group works according to {', '.join(sorted(serving))}")
         return "; ".join(reasons) or "an election is in progress"
+
+    def _unresponsive_members(self) -> list[str]:
+        """Return the silent members that this member has tried to reach, by connecting or by asking for a vote."""
+        core = self._replica.core
+        electorate = core.membership.electorate()
+        asked = electorate if core.name in electorate else ()
+        reports = self.survey.recent_reports()
+        silent = (name for name in self.silent_members() if name not in reports)
+        return [name for name in silent if name in asked or name not in self._peer_monitor.connected]
+
+    def can_confirm_reads(self) -> bool:
+        """Return whether a linearizable read is likely to succeed on this member. Any thread may call this."""
+        replica = self._replica
+        is_current = self.age(replica.now) <= 2 * replica.options.election_timeout[1]
+        return is_current and self.has_leader() and not replica.has_disk_fault
 
     def _denials(self) -> list[str]:
         return [f"cannot connect to {peer}: {reason}" for peer, reason in self._peer_monitor.denied.copy().items()]
@@ -194,20 +215,26 @@ class ReplicaStatus:
         assessment = self._assessments.current()
         trusted = [name for name in core.voters if name not in self._peer_monitor.denied]
         is_distrusted = leader is None and failure_tolerance([core.voters], trusted) < 0
+        survey = self.survey.facts()
+        is_spare = self._discovery.spare
+        # A spare hears nothing of an election, so it allows for one.
+        is_leader_overdue = replica.now - self._discovery.leader_seen_at > 3 * replica.options.election_timeout[1]
         return GroupFacts(
             member=core.name,
             leader=leader,
-            assessment=assessment and _leader_facts(assessment, replica.now),
+            assessment=assessment and self._leader_facts(assessment, survey["cuts"]),
             quorums=[list(voters) for voters in core.quorums],
             is_elastic=bool(replica.seeds.voters),
-            is_spare=self._discovery.spare,
+            is_spare=is_spare,
             has_joined=bool(replica.identity.group_number),
-            has_disk_fault=replica.storage.full or core.disk_stalled(),
+            has_disk_fault=replica.has_disk_fault,
             is_outdated=min(self.age(replica.now), replica.now - self._freshness.started_at) > OLD_SECONDS,
             why_no_leader="" if leader else self.why_no_leader(),
             lacks_majority=not leader and self.lacks_majority(),
             refusal=self._refusals.reason,
             key_failure="".join(self._denials()[:1]) if is_distrusted else "",
+            survey=survey,
+            has_lost_group=is_spare and is_leader_overdue,
         )
 
     def poll_facts(self) -> GroupFacts:
@@ -215,11 +242,13 @@ class ReplicaStatus:
         self._assessments.request()
         return self.facts()
 
-
-def _leader_facts(assessment: Assessment, now: float) -> LeaderFacts:
-    age = max(0.0, now - assessment.made_after)
-    return LeaderFacts(
-        tolerance=assessment.tolerance,
-        conditions={one.name: one.condition for one in assessment.members},
-        answered={one.name: age + one.silence / 1000 for one in assessment.members if one.condition == HEALTHY},
-    )
+    def _leader_facts(self, assessment: Assessment, cuts: list[list[str]]) -> LeaderFacts:
+        core = self._replica.core
+        age = max(0.0, self._replica.now - assessment.made_after)
+        answered = {one.name: age + one.silence / 1000 for one in assessment.members if one.condition == HEALTHY}
+        tolerance = assessment.tolerance
+        if cuts and tolerance > 0:
+            # The next member to fail may be the leader, and the followers then need their own links.
+            tolerance = min(tolerance, 1 + tolerance_in_election(core.quorums, answered.keys() - {core.leader}, cuts))
+        conditions = {one.name: one.condition for one in assessment.members}
+        return LeaderFacts(tolerance=tolerance, conditions=conditions, answered=answered)

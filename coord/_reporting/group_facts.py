@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+#: A host's restarts are counted for this many seconds.
+RESTART_SECONDS = 300.0
+
 
 class LeaderFacts(TypedDict):
     """The leader's assessment. See `coord._member.assessments`."""
@@ -16,7 +19,36 @@ class LeaderFacts(TypedDict):
     answered: dict[str, float]
 
 
-class GroupFacts(TypedDict):
+class SurveyFacts(TypedDict):
+    """The members' knowledge of each other. See `coord._member.survey`."""
+
+    #: The other members through which this host's workers can write. It is filled while a member is unhealthy.
+    fallbacks: list[str]
+    #: The other members that report a full or stalled disk.
+    disk_faults: list[str]
+    #: By connected member: for how many seconds it has ignored the survey, as those of 0.6.0 and earlier do.
+    unanswered: dict[str, float]
+    #: By member: the seconds by which its wall clock is ahead of this member's.
+    clocks: dict[str, int]
+    #: By sender and receiver: an upper bound on the age, in seconds, of the last request that was answered.
+    reached: dict[str, dict[str, float]]
+    #: Pairs of healthy members, of which the first cannot connect to the second.
+    cuts: list[list[str]]
+    #: By member: how often its host has restarted within RESTART_SECONDS.
+    restarts: dict[str, int]
+    #: Whether the other members reach another process that has this member's identity.
+    is_duplicate: bool
+
+
+class _LaterFacts(TypedDict, total=False):
+    """The fields that members of 0.6.0 do not report."""
+
+    survey: SurveyFacts
+    #: Whether this host is a spare, and no member reports a leader.
+    has_lost_group: bool
+
+
+class GroupFacts(_LaterFacts):
     """One member's knowledge of its group. Other releases read it as JSON, so fields can only be added."""
 
     member: str

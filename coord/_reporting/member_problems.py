@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from coord._consensus.wire.peer_messages import BEHIND, DISK, HEALTHY, SILENT, WRONG_DATA, WRONG_KEY
 from coord._reporting.group_facts import GroupFacts, LeaderFacts
 from coord._reporting.problem_kinds import CRITICAL, HOST, NOTICE, WARNING, Problem, Subject
+from coord._reporting.survey_problems import survey_problems
 
 _REPLACE = (
     "`coord member replace {name} ADDRESS` on a healthy host, and start it with an empty directory and COORD_JOIN=1"
@@ -41,13 +42,39 @@ _FAULTS = {
     ),
 }
 _LOST_MAJORITY = (
-    "Run `coord status` on the other hosts, which may still have a quorum. Start any stopped host, or repair the "
+    "Check the other hosts, which may still have a quorum. Start any stopped host, or repair the "
     "network. Use `coord recover` only after you have verified that a majority is stopped and will never return."
 )
 
 
 def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
     """Yield the problems, starting with the one that prevents writes, if there is one."""
+    survey = facts.get("survey")
+    for problem in _of_this_member(group, facts):
+        if survey and survey["fallbacks"] and (problem.severity, problem.scope) == (CRITICAL, HOST):
+            text = f"{problem.text} This host's workers can still write through {' or '.join(survey['fallbacks'])}."
+            yield _bypassed(problem._replace(text=text, severity=WARNING), facts)
+        else:
+            yield problem
+    if survey:
+        yield from survey_problems(facts["member"], survey)
+
+
+def _bypassed(problem: Problem, facts: GroupFacts) -> Problem:
+    """Return the problem of a member that has no leader, although its group has a quorum."""
+    if problem.kind != "quorum":
+        return problem
+    remedy = "Check the network and the firewalls between this host and the leader's, in both directions."
+    if facts["has_disk_fault"]:
+        remedy = "Repair this member's disk."
+    return problem._replace(kind="link", subject=Subject("member", facts["member"]), remedy=remedy)
+
+
+def _of_this_member(group: str, facts: GroupFacts) -> Iterator[Problem]:
+    """Yield the problems as the member's own callers experience them."""
+    if facts.get("has_lost_group"):
+        text = "This host is a spare, and no member that it reaches has a leader."
+        yield Problem("quorum", Subject("group", group), text, _LOST_MAJORITY, CRITICAL, HOST)
     if facts["is_spare"]:
         return
     assessment = facts["assessment"]
@@ -58,7 +85,7 @@ def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
         yield _without_leader(group, facts)
     else:
         text = f"Leader {facts['leader']} has not reported on the members, so their health is unknown here."
-        remedy = "Run `coord status` on the leader's host. If it runs coord 0.5.0 or earlier, finish the upgrade."
+        remedy = "If the leader runs coord 0.5.0 or earlier, finish the upgrade. Otherwise, retry in a few seconds."
         yield Problem("unknown", Subject("group", group), text, remedy, NOTICE, HOST)
     if facts["has_disk_fault"]:
         yield _of_member(facts["member"], DISK, facts)._replace(scope=HOST)
@@ -66,7 +93,7 @@ def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
 
 def why_no_commit(facts: GroupFacts) -> str:
     """Return why writes fail on this member, as a clause for an error message, or "" if no reason is known."""
-    for problem in member_problems("", facts):
+    for problem in _of_this_member("", facts):
         if problem.severity == CRITICAL or (problem.kind == "disk" and problem.name == facts["member"]):
             return problem.advice[0].lower() + problem.advice[1:].removesuffix(".")
     return ""
@@ -98,11 +125,12 @@ def _reported_by_leader(group: str, assessment: LeaderFacts, facts: GroupFacts) 
             "Writes resume once a majority is healthy. Repair these members.",
             CRITICAL,
         )
+    disk_faults = facts["survey"]["disk_faults"] if "survey" in facts else ()
     for name, condition in assessment["conditions"].items():
-        # A member that cannot store a new term does not respond at all, and only that member knows why.
+        # A member that cannot store a new term does not respond to the leader, and only that member knows why.
         is_own_disk = name == facts["member"] and facts["has_disk_fault"]
         if is_own_disk or condition != HEALTHY:
-            problem = _of_member(name, DISK if is_own_disk else condition, facts)
+            problem = _of_member(name, DISK if is_own_disk or name in disk_faults else condition, facts)
             yield problem if tolerance < 0 else problem._replace(text=f"{problem.text} {tolerance_text(tolerance)}")
 
 
@@ -125,6 +153,10 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
         text = f"Member {name!r} is {facts['refusal']}."
         remedy = _of_member(name, WRONG_DATA, facts).remedy
         return Problem("refused", Subject("member", name), text, remedy, CRITICAL, HOST)
+    if "survey" in facts and facts["survey"]["is_duplicate"]:
+        text = f"Another process also runs as member {name!r}, with a copy of this data directory."
+        remedy = "Stop the host that was cloned from the other. To add it, give it a new name and an empty directory."
+        return Problem("refused", Subject("member", name), text, remedy, CRITICAL, HOST)
     if facts["key_failure"]:
         text = f"Member {name!r} has no known leader, because its handshakes fail; {facts['key_failure']}."
         return Problem(
@@ -135,6 +167,6 @@ def _without_leader(group: str, facts: GroupFacts) -> Problem:
     elif facts["lacks_majority"]:
         remedy = _LOST_MAJORITY
     else:
-        remedy = "If this lasts, run `coord status` on each host."
+        remedy = "If this lasts, check every host for a slow disk, a high load and a slow network."
     text = f"Member {name!r} has no known leader; {facts['why_no_leader']}."
     return Problem("quorum", Subject("group", group), text, remedy, CRITICAL, HOST)

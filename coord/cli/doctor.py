@@ -141,7 +141,7 @@ def _member_problems(control: Address, group: str) -> Iterator[Finding]:
         with ControlClient(control) as client:
             status = client.call("status")
             if status.get("spare"):
-                return iter(())
+                return problem_findings(status) if "problems" in status else iter(())
             if "health" in status.get("operations", ()):
                 return problem_findings(client.call("problems", PROBLEM_SECONDS))
             facts = Facts(group=status["group"], members=members_in({**status, "node": status["name"]}))

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import math
 import time
+from itertools import combinations
+from typing import NamedTuple
 
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import USAGE, CommandError
-from coord._member.assessments import failure_tolerance
+from coord._member.assessments import failure_tolerance, tolerance_in_election
 from coord._platform.clock import clock
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import describe_faults, member_problems
+from coord._reporting.survey_problems import old_members
 from coord.cli.output import printable, report
 from coord.cli.selection import selected
 
@@ -24,6 +28,13 @@ class _NeverSafe(CommandError):
     """Waiting cannot change the result."""
 
 
+class _Approval(NamedTuple):
+    #: The failure tolerance without the member.
+    tolerance: int
+    #: The remaining voters whose links were not probed.
+    unchecked: list[str]
+
+
 def ok_to_stop(args: argparse.Namespace) -> int:
     group = selected(args)
     if group.store:
@@ -35,32 +46,72 @@ def ok_to_stop(args: argparse.Namespace) -> int:
         try:
             # Each attempt reconnects, because the member on this host may be restarting.
             with group.connect() as client:
-                tolerance = _await_fresh_answers(client, args.name, args.timeout)
+                approval = _await_fresh_answers(client, args.name, args.timeout)
         except CommandError as error:
             if isinstance(error, _NeverSafe) or error.code == USAGE or clock() + _RETRY_SECONDS > deadline:
                 raise
             time.sleep(_RETRY_SECONDS)
         else:
-            line = printable(f"{args.name} can be stopped. The group can commit without it.")
-            return report(args, {"name": args.name, "failure_tolerance": tolerance}, [line])
+            return _print_approval(args, approval)
 
 
-def _await_fresh_answers(client: ControlClient, name: str, timeout: float) -> int:
-    """Return the failure tolerance without `name`, counting only answers to new messages. Raises CommandError."""
-    is_supported = "health" in client.call("status").get("operations", ())
+def _print_approval(args: argparse.Namespace, approval: _Approval) -> int:
+    lines = [f"{args.name} can be stopped. The group can commit without it."]
+    if names := ", ".join(approval.unchecked):
+        lines.append(
+            f"not checked: the links of {names} to the other voters, because a member runs coord 0.6.0 or earlier"
+        )
+    fields = {"name": args.name, "failure_tolerance": approval.tolerance, "unchecked_links": approval.unchecked}
+    return report(args, fields, [printable(line) for line in lines])
+
+
+def _await_fresh_answers(client: ControlClient, name: str, timeout: float) -> _Approval:
+    """Wait until enough other voters have answered new messages. Raises CommandError."""
+    operations = client.call("status").get("operations", ())
     started_at = clock()
     while True:
         elapsed = clock() - started_at
-        facts: GroupFacts | None = client.call("health", timeout) if is_supported else None
+        facts: GroupFacts | None = client.call("health", timeout) if "health" in operations else None
         if facts is None:
             raise CommandError("Cannot check the group, because this member runs coord 0.5.0 or earlier.")
+        # A leader that stays needs only its own links, which its assessment covers.
+        needs_election = facts["leader"] == name
+        reason = "Too few other voters have answered"
         if facts["assessment"] is not None or elapsed > _ASSESSMENT_SECONDS:
-            fresh = {other for other, age in _healthy_others(facts, name).items() if age <= elapsed}
-            if (tolerance := failure_tolerance(facts["quorums"], fresh)) >= 0:
-                return tolerance
+            voters = {voter for quorum in facts["quorums"] for voter in quorum}
+            fresh = voters & {other for other, age in _healthy_others(facts, name).items() if age <= elapsed}
+            unchecked = _too_old(facts, fresh) if needs_election else []
+            failed = _failed_links(facts, fresh, unchecked, elapsed) if needs_election else []
+            if (tolerance := tolerance_in_election(facts["quorums"], fresh, failed)) >= 0:
+                return _Approval(tolerance, unchecked)
+            if failed:
+                pairs = ", ".join(" and ".join(pair) for pair in failed)
+                reason = f"The others must elect a new leader, but {pairs} have not reached each other"
         if elapsed > timeout:
-            raise CommandError(f"Do not stop {name}. Too few other voters have answered within {timeout:g} s.")
+            raise CommandError(f"Do not stop {name}. {reason} within {timeout:g} s. Check their hosts and the network.")
+        if needs_election and "probe_links" in operations:
+            client.call("probe_links", timeout)
         time.sleep(_POLL_SECONDS)
+
+
+def _too_old(facts: GroupFacts, voters: set[str]) -> list[str]:
+    """Return the voters whose links cannot be probed."""
+    return sorted(voters.intersection(old_members(facts["survey"])) if "survey" in facts else voters)
+
+
+def _failed_links(facts: GroupFacts, voters: set[str], unchecked: list[str], seconds: float) -> list[tuple[str, str]]:
+    """Return the pairs of voters that have not reached each other in both directions within the last `seconds`."""
+    survey = facts.get("survey")
+    if survey is None:
+        return []
+
+    def reaches(sender: str, receiver: str) -> bool:
+        if sender in unchecked or receiver in unchecked:
+            return [sender, receiver] not in survey["cuts"]
+        return survey["reached"].get(sender, {}).get(receiver, math.inf) <= seconds
+
+    pairs = combinations(sorted(voters), 2)
+    return [(one, other) for one, other in pairs if not (reaches(one, other) and reaches(other, one))]
 
 
 def _healthy_others(facts: GroupFacts, name: str) -> dict[str, float]:

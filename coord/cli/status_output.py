@@ -32,7 +32,7 @@ def rank(reply: Reply) -> tuple[int, bool]:
 def member_lines(replies: Sequence[Reply]) -> list[str]:
     waiting = [printable(f"{reply['name']}: {reply['waiting']}") for reply in replies if reply.get("waiting")]
     if all(reply.get("spare") for reply in replies):
-        return waiting
+        return [*problem_lines(replies[0]), *waiting, *unchecked_lines(replies[0])]
     best = max(replies, key=rank)
     own = {reply["name"]: reply for reply in replies}
     rows = [_row(member, best, own.get(member["name"])) for member in best["members"]]

@@ -67,6 +67,7 @@ from coord._consensus.wire.peer_messages import (
     Referral,
     Seek,
     SeekResponse,
+    SurveyReport,
 )
 
 _KINDS = {COMMANDS: "", NOOP: " noop", MEMBERSHIP: " membership"}
@@ -195,6 +196,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     Introduction: lambda m: f"at {m.address}",
     Referral: lambda m: f"{m.member.name} at {m.member.address}",
     HealthReport: lambda m: ", ".join(f"{one.name} {one.condition}" for one in m.members),
+    SurveyReport: lambda m: f"number {m.number} from process {m.process:x}",
     MemberAlive: lambda m: f"session {m.session:x} in process {m.pid}",
     PaxosMessages: lambda m: f"{len(m.body)} bytes",
     ChangeRequest: lambda m: f"number {m.number}: {m.change.kind} {m.change.name} of membership {m.change.expected}",

@@ -41,8 +41,9 @@ from coord._features.transactions.records import TransactionRecords, Transaction
 from coord._member.replica import Replica
 from coord._platform.gil import yield_gil
 from coord._records.names import job_lock
+from coord._reporting.facts import Facts
 from coord._reporting.group_facts import GroupFacts
-from coord._reporting.problem_fields import status_fields
+from coord._reporting.problem_fields import problem_fields, status_fields
 from coord._version import __version__
 from coord.errors import Compacted, Conflict, Unavailable
 from coord.health import overview_of
@@ -82,6 +83,8 @@ def _status(request: ControlRequest) -> dict[str, Any]:
         if isinstance(engine, Replica) and engine.elastic is not None:
             notice = request.spare_notice()
             status["waiting"], status["spare"] = notice or request.node.health().ready(), bool(notice)
+            if notice:
+                status |= problem_fields(Facts(group=status["group"], members=engine.status.facts()))
     return status
 
 
@@ -94,6 +97,15 @@ def _problems(request: ControlRequest, timeout: float) -> dict[str, Any]:
 def _health(request: ControlRequest, timeout: float) -> GroupFacts | None:
     view = request.caller.view
     return view.group_facts(timeout) if isinstance(view, MemberView | RemoteView) else None
+
+
+@_operation("probe_links")
+def _probe_links(request: ControlRequest, timeout: float) -> None:
+    view = request.caller.view
+    if isinstance(view, RemoteView):
+        view.query("probe_links", timeout=timeout, optional=True)
+    elif isinstance(view, MemberView):
+        request.caller.running_loop().call(view.copy.survey.probe_links, timeout)
 
 
 @_operation("settings")

@@ -230,6 +230,8 @@ class QueryRequest:
     - "history" (): rows of (how long ago or -1, term, leader, reason): see `coord.LeaderChange`; oldest first.
     - "report" (): the contents of the status page, as JSON: see `coord._member.report`.
     - "health" (): `coord._reporting.group_facts.GroupFacts`, as JSON. Members of 0.5.0 and earlier answer UNSUPPORTED.
+    - "probe_links" (): None. The members check their links, and "health" then shows the results. Members of 0.6.0 and
+      earlier answer UNSUPPORTED.
     - "readiness" (): why the member of a `coord.open` host is not ready, or "".
     - "confirm" (): None. With `linearizable`, `QueryResponse.index` includes everything that was committed when it was
       asked.

@@ -82,6 +82,7 @@ from coord._consensus.wire.peer_messages import (
     Referral,
     Seek,
     SeekResponse,
+    SurveyReport,
 )
 from coord._consensus.wire.version import OLDEST
 
@@ -241,7 +242,7 @@ class _EntriesTail(_Tail):
 
 
 class _RowsTail(_Tail):
-    """A list of rows, each with a session, a number and an optional flag."""
+    """A list of rows, each of which starts with an id and a number."""
 
     def __init__(self, row: str) -> None:
         self._row = struct.Struct(row)
@@ -363,6 +364,7 @@ _KINDS: dict[int, _PeerKind] = {
         _kind(110, Leave, "B", since=3),
         _kind(111, Referral, "", _MemberAddressTail(), since=5),
         _kind(112, HealthReport, "NNi", _ConditionsTail()),  # sent only on request, so it needs no version
+        _kind(113, SurveyReport, "NQq???", _RowsTail("<QQQB?")),  # likewise
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _PeerKind] = {kind.build: kind for kind in _KINDS.values()}

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
@@ -15,6 +16,13 @@ from coord._consensus.raft.messages import Message
 
 #: No session has this id. A `Keepalive` for it requests a `HealthReport`.
 NO_SESSION = 0
+#: No leader has this term. A `Keepalive` with it requests a `SurveyReport`, and its session is one of the next two
+#: numbers. The second one also asks the receiver to survey its own peers.
+SURVEY_TERM = 0
+SURVEY_ONLY = 0
+SURVEY_WITH_PROBES = 1
+#: The silence in a `PeerRow` if the member has not answered on the current connection.
+NEVER_ANSWERED = 1 << 48
 
 #: The conditions of a member. The leader can commit only with a healthy one.
 HEALTHY = "healthy"
@@ -286,6 +294,41 @@ class HealthReport:
     members: tuple[MemberCondition, ...]
 
 
+class PeerRow(NamedTuple):
+    """One member's knowledge of another."""
+
+    incarnation: int
+    #: Milliseconds since the last request that the member has answered was sent.
+    silence: int
+    #: The `SurveyReport.process` of its last answer, or 0.
+    process: int
+    #: How often its host has restarted recently.
+    restarts: int
+    #: Whether connecting to it keeps failing, although the leader reaches it.
+    is_cut: bool
+
+
+@dataclass(slots=True)
+class SurveyReport:
+    """A member's own state. It is sent only to a member that asks. See `coord._member.survey`."""
+
+    #: Always 0, because the message does not belong to a term.
+    term: int
+    #: The number of the request.
+    number: int
+    #: A random number that changes whenever the member starts.
+    process: int
+    #: Unix time in seconds.
+    wall_time: int
+    #: Whether the member has moved between the processes of a running application.
+    is_takeover: bool
+    #: Whether the member's clients can write.
+    serves_writes: bool
+    has_disk_fault: bool
+    #: Tuples with the fields of `PeerRow`.
+    peers: Sequence[tuple[int, int, int, int, bool]]
+
+
 SessionMessage = Keepalive | KeepaliveResponse | IndexedKeepaliveResponse | Keepalives | KeepaliveResponses
 SeedMessage = Seek | SeekResponse | BootstrapMessage
 RecoveryMessage = RecoveryProbe | RecoveryReport
@@ -298,6 +341,7 @@ AnyMessage = (
     | Introduction
     | Referral
     | HealthReport
+    | SurveyReport
     | Leave
     | MemberAlive
     | PaxosMessages

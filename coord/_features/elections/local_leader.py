@@ -7,10 +7,12 @@ Workers already hold one in their data directory. Clients have no such directory
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from coord._client.loop import Loop
 from coord._client.view import HoldName
+from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.storage import liveness
 from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller
@@ -18,6 +20,9 @@ from coord._features.checks import check_name
 from coord._platform import process_locks
 from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord.transports.address import Address
+
+#: Takes a lock's name and a timeout, and returns the holders that the group confirms.
+ReadHolders = Callable[[str, float], Sequence[HoldRecord]]
 
 
 class LocalHost(NamedTuple):
@@ -59,11 +64,16 @@ def mark_candidate(loop: Loop, owner: str, metrics: Address | None) -> None:
     loop.periodic_tasks.append(update)
 
 
-def why_not_elected(caller: Caller, loop: Loop, host: LocalHost, election: str, timeout: float) -> str:
-    """Return "" if a process of `host` leads `election`, and otherwise the reason. Raises CoordError on timeout."""
+def why_not_elected(
+    caller: Caller, loop: Loop, host: LocalHost, election: str, timeout: float, elsewhere: ReadHolders | None
+) -> str:
+    """Return "" if a process of `host` leads `election`, and otherwise the reason. Raises CoordError on timeout.
+
+    If `elsewhere` is given, it replaces the caller's own view of the group.
+    """
     deadline = loop.clock() + timeout
     name = election_lock(check_name(election, "election", ELECTION_NAME_BYTES_MAX))
-    holders = caller.view.lock(name, timeout).holders
+    holders = caller.view.lock(name, timeout).holders if elsewhere is None else elsewhere(name, timeout)
     if not holders:
         return f"election {election!r} has no leader"
     holder = holders[0]
@@ -76,7 +86,7 @@ def why_not_elected(caller: Caller, loop: Loop, host: LocalHost, election: str, 
         return f"{shown(holder.owner)} leads, and is not running on this host"
     # The copy on a partitioned host continues to name the old leader, so the group must confirm it.
     hold = HoldName(loop.engine.identity.cluster_id, name, holder.session, holder.request, holder.token, holder.shared)
-    if not caller.view.is_held(hold, True, max(0.0, deadline - loop.clock())):
+    if elsewhere is None and not caller.view.is_held(hold, True, max(0.0, deadline - loop.clock())):
         return f"{shown(holder.owner)} no longer leads"
     return ""
 

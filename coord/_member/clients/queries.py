@@ -444,6 +444,10 @@ class QueryService:
     def _health(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._status.poll_facts())
 
+    def _probe_links(self, pending: _Pending) -> Reply:
+        self._status.survey.probe_links()
+        return OK, None
+
     def _readiness(self, pending: _Pending) -> Reply:
         return OK, self._connections.readiness()
 
@@ -514,6 +518,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "history": QueryService._history,
     "report": QueryService._status_page,
     "health": QueryService._health,
+    "probe_links": QueryService._probe_links,
     "readiness": QueryService._readiness,
     "confirm": QueryService._confirm,
     "transfer": QueryService._transfer,

@@ -166,6 +166,8 @@ class ElasticDiscovery(Discovery):
 
     def _on_response(self, sender: Identity, message: SeekResponse) -> None:
         replica, address = self._replica, self._targets.get(message.seed)
+        if message.status == SeedStatus.SPARE or (message.status == SeedStatus.MEMBER and message.text):
+            self.leader_seen_at = replica.now
         if message.status == SeedStatus.SPARE and address is not None:
             self._become_spare(sender, address, message.text)
         elif address == self._leader and self._polls_leader_only():

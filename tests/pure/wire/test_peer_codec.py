@@ -75,6 +75,7 @@ from coord._consensus.wire.peer_messages import (
     Referral,
     Seek,
     SeekResponse,
+    SurveyReport,
 )
 from coord._consensus.wire.version import NEWEST, OLDEST
 from support.work import events
@@ -149,6 +150,7 @@ SAMPLES: dict[str, AnyMessage] = {
     ),
     "referral": Referral(0, MemberAddress("c", "tcp://10.0.0.3:7400")),
     "health_report": HealthReport(3, 8, 2, -1, (MemberCondition("a", "healthy", 0), MemberCondition("b", "disk", 90))),
+    "survey_report": SurveyReport(0, 8, 77, 1_800_000_000, False, True, False, [(5, 120, 78, 3, True)]),
 }
 
 
@@ -269,6 +271,17 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
     st.builds(KeepaliveResponses, term, number, st.lists(st.tuples(u64, number, st.booleans()), max_size=4)),
     st.builds(Introduction, term, u64, st.booleans(), texts),
     st.builds(Referral, term, st.builds(MemberAddress, names, texts)),
+    st.builds(
+        SurveyReport,
+        term,
+        number,
+        u64,
+        number,
+        st.booleans(),
+        st.booleans(),
+        st.booleans(),
+        st.lists(st.tuples(u64, number, u64, st.integers(0, 255), st.booleans()), max_size=4),
+    ),
     st.builds(
         HealthReport,
         term,
@@ -392,7 +405,7 @@ def test_a_message_is_neither_sent_nor_accepted_before_its_version(monkeypatch: 
 #: What has a tail of its own.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
-    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral, HealthReport),
+    *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral, HealthReport, SurveyReport),
 )
 #: The maximum bytes that a frame adds to the batches, entries or snapshot data that it carries.
 FRAME_OVERHEAD_BYTES = frames.HEADER_BYTES + 2 * NAME_BYTES_MAX + 64

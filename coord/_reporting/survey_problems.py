@@ -1,0 +1,48 @@
+"""The problems that do not show in Raft: cut links between followers, crash loops and wrong clocks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coord._reporting.group_facts import RESTART_SECONDS, SurveyFacts
+from coord._reporting.problem_kinds import Problem, Subject
+from coord._reporting.work_problems import duration_text
+
+#: A deployment and its rollback restart a host twice.
+_RESTARTS_MIN = 3
+_CLOCK_SECONDS_MAX = 60
+#: A member that has not answered the survey within this many seconds runs an earlier release.
+_ANSWER_SECONDS = 2.0
+
+
+def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
+    """Yield the problems in the survey of `member`."""
+    for pair in sorted({tuple(sorted(cut)) for cut in survey["cuts"]}):
+        names = " and ".join(pair)
+        text = f"The connection between members {names} fails, so they could not elect a new leader together."
+        remedy = "Check the network and the firewalls between their hosts, in both directions."
+        yield Problem("link", Subject("member", names), text, remedy)
+    for name, count in sorted(survey["restarts"].items()):
+        if count >= _RESTARTS_MIN:
+            text = f"The application on its host has restarted {count} times in {duration_text(RESTART_SECONDS)}."
+            remedy = "Check why it exits, in its log and in that of its supervisor."
+            yield Problem("member unstable", Subject("member", name), text, remedy)
+    yield from _of_clocks({member: 0, **survey["clocks"]})
+
+
+def old_members(survey: SurveyFacts) -> list[str]:
+    """Return the connected members that are too old to answer the survey."""
+    return sorted(name for name, seconds in survey["unanswered"].items() if seconds > _ANSWER_SECONDS)
+
+
+def _of_clocks(offsets: dict[str, int]) -> Iterator[Problem]:
+    """Yield a problem for each clock that does not agree with a majority of the known clocks."""
+    for name, offset in sorted(offsets.items()):
+        others = sorted(other for other in offsets if abs(offset - offsets[other]) > _CLOCK_SECONDS_MAX)
+        if 2 * len(others) >= len(offsets):
+            ahead = offset - offsets[others[0]]
+            text = (
+                f"Its host's clock is {duration_text(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} that of "
+                f"{others[0]}, so schedules can run at the wrong time."
+            )
+            yield Problem("clock", Subject("member", name), text, "Synchronize the hosts' clocks with NTP.")

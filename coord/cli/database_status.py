@@ -1,4 +1,4 @@
-"""`coord status` for a group in PostgreSQL. It reads the tables, and changes nothing."""
+"""`coord status` for a group in PostgreSQL. It changes nothing, because its trial write is rolled back."""
 
 from __future__ import annotations
 

@@ -10,7 +10,9 @@ import json
 import re
 from typing import NamedTuple
 
+from coord.metrics.families import FAMILIES
 from coord.metrics.promql import (
+    NOTICE_KINDS,
     election_has_leader,
     increase,
     per_group,
@@ -30,6 +32,7 @@ class Alert(NamedTuple):
     #: How long the expression must be true before the alert fires, as a Prometheus duration.
     wait: str
     #: PromQL, in which `seconds(5m)` stands for the number 300. `render` scales it like every other duration.
+    #: `render` also adds `namespace` to every label list that starts with `group`.
     expression: str
     #: What is wrong, as a template over the labels of the series.
     summary: str
@@ -69,6 +72,37 @@ _MEAN_HOLD = (
 #: Only members know which items have no owner. Without members, as on etcd, count the items that workers wait for.
 _UNOWNED = f"(max by (group) ({replicated('coord_shards_unowned')}) or {per_group('coord_shards_waiting')})"
 
+#: The kinds of problem that have their own alerts. CoordProblem reports all others, even those of a later release.
+_COVERED_KINDS = (
+    "unreachable",  # CoordNoLeader, CoordMemberNoLeader
+    "quorum",  # CoordNoLeader, CoordMemberNoLeader, CoordNoFailureTolerance
+    "member down",  # CoordPeerUnreachable
+    "unserved",  # CoordWorkUnserved, CoordScheduleOverdue, CoordShardsUnowned
+    "no candidate",  # CoordElectionNoLeader
+    "overdue",  # CoordScheduleOverdue
+    "lock wait",  # CoordLockHeldTooLong
+)
+_OTHER_PROBLEMS = f'coord_problem{{kind!~"{"|".join(NOTICE_KINDS + _COVERED_KINDS)}"}}'
+_LEADERLESS = f"{per_node('coord_raft_has_leader')} == 0 unless on (group, node) {_SPARES}"
+#: Other alerts cover these kinds only under a condition. The comments name the cases that are left to CoordProblem.
+_COVERED_IF = {
+    "disk": "coord_wal_no_room == 1",  # a stalled disk
+    "link": _LEADERLESS,  # a partition between two followers
+    "refused": _LEADERLESS,  # a clone of a healthy member
+    # work that overruns its stop_timeout without an exception
+    "failing": f"max_over_time(coord_job_consecutive_failures[10m]) > 0 "
+    f"or {increase('coord_hook_errors_total', '1h')} > 0",
+}
+_COVERED_NOW = " or ".join(
+    f'label_replace({condition}, "kind", "{kind}", "", "")' for kind, condition in _COVERED_IF.items()
+)
+
+#: Without honor_labels, Prometheus adds the prefix "exported_" to each of our labels that the target has too.
+_OVERWRITTEN_LABELS = " or ".join(
+    f'label_replace(count by (group) ({{__name__=~"coord_.+",exported_{label}!=""}}), "label", "{label}", "", "")'
+    for label in sorted({"group", "node"}.union(*(family.labels for family in FAMILIES.values())))
+)
+
 _GROUP = "Group {{ $labels.group }}"
 _MEMBER = "Member {{ $labels.node }} of group {{ $labels.group }}"
 _NODE = "Node {{ $labels.node }} of group {{ $labels.group }}"
@@ -76,6 +110,26 @@ _PEER = "Member {{ $labels.peer }} of group {{ $labels.group }}"
 _NAME = "{{ $labels.name }} of group {{ $labels.group }}"
 
 ALERTS = (
+    Alert(
+        "CoordProblem",
+        WARNING,
+        "5m",
+        # A node that keeps restarting misses scrapes, which must not restart the wait.
+        f"max by (group, kind) (last_over_time({_OTHER_PROBLEMS}[2m])) > 0 unless on (group, kind) ({_COVERED_NOW})",
+        f"{_GROUP} has a problem of the kind '{{{{ $labels.kind }}}}'.",
+        "Run `coord status` on the group's hosts, or check their logs, to see the problem and its remedy.",
+    ),
+    Alert(
+        "CoordLabelOverwritten",
+        WARNING,
+        # Arrives before the false alerts that it explains.
+        "0m",
+        _OVERWRITTEN_LABELS,
+        "Prometheus overwrites coord's label '{{ $labels.label }}' with a target label, so other alerts may be false "
+        "or missing.",
+        "Set `honor_labels: true` in the scrape configuration, or `honorLabels: true` on the endpoint of the "
+        "PodMonitor or ServiceMonitor.",
+    ),
     Alert(
         "CoordJobsFail",
         WARNING,
@@ -206,8 +260,7 @@ ALERTS = (
         "CoordMemberNoLeader",
         WARNING,
         "2m",
-        f"{per_node('coord_raft_has_leader')} == 0 and on (group) coord_raft_has_leader == 1 "
-        f"unless on (group, node) {_SPARES}",
+        f"{_LEADERLESS} and on (group) coord_raft_has_leader == 1",
         f"{_NODE} has no Raft leader or cannot use the database, although other nodes work.",
         "Check the node's log for rejected connections. With Raft, check that the other members can reach it.",
     ),
@@ -377,6 +430,15 @@ ALERTS = (
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION = re.compile(r"\b(\d+)([smhd])\b")
 _THRESHOLD = re.compile(rf"seconds\({_DURATION.pattern}\)")
+_GROUP_LABELS = re.compile(r"\b(by|on) \(group\b")
+
+
+def _per_namespace(expression: str) -> str:
+    """Return `expression` with the label `namespace` wherever it aggregates or matches by group.
+
+    The Prometheus Operator routes alerts by that label, and staging and production often have the same group name.
+    """
+    return _GROUP_LABELS.sub(r"\1 (namespace, group", expression)
 
 
 def render(alerts: tuple[Alert, ...] = ALERTS, *, faster: int = 1) -> str:
@@ -397,7 +459,7 @@ def render(alerts: tuple[Alert, ...] = ALERTS, *, faster: int = 1) -> str:
         # JSON is also valid YAML.
         lines += [
             f"      - alert: {alert.name}",
-            f"        expr: {json.dumps(scaled(alert.expression))}",
+            f"        expr: {json.dumps(scaled(_per_namespace(alert.expression)))}",
             f"        for: {scaled(alert.wait)}",
             "        labels:",
             f"          severity: {alert.severity}",

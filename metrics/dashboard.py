@@ -1,4 +1,4 @@
-"""The Grafana dashboard for coord. It shows the application's jobs, elections and locks first, then Raft and disks.
+"""The Grafana dashboard for coord. It shows problems first, then jobs, elections and locks, then Raft and disks.
 
 The panels are plain data, from which `render` builds the JSON. `tests/real/monitoring` evaluates every query.
 """
@@ -10,6 +10,7 @@ import json
 from typing import Any, NamedTuple
 
 from coord.metrics.promql import (
+    NOTICE_KINDS,
     election_has_leader,
     increase,
     per_group,
@@ -51,12 +52,14 @@ def _filter(*variables: str) -> str:
     return ",".join(f"{variable}=~`${{{variable}:regex}}`" for variable in variables)
 
 
-_GROUP = _filter("group")
-_NODE = _filter("group", "node")
-_NAME = _filter("group", "name")
-_NODE_AND_NAME = _filter("group", "node", "name")
+_GROUP = _filter("namespace", "group")
+_NODE = _filter("namespace", "group", "node")
+_NAME = _filter("namespace", "group", "name")
+_NODE_AND_NAME = _filter("namespace", "group", "node", "name")
 _BY_GROUP, _BY_NODE, _BY_NAME = "{{group}}", "{{group}}/{{node}}", "{{group}}/{{name}}"
 _RANGE, _INTERVAL, _RATE = "$__range", "$__interval", "$__rate_interval"
+#: Prometheus's default scrape interval. Grafana assumes 15 s, and would choose windows with too few samples for a rate.
+_MIN_STEP = "60s"
 
 
 def _legend(labels: tuple[str, ...]) -> str:
@@ -99,6 +102,13 @@ def _total(counter: str, window: str = _RANGE, result: str = "") -> str:
 
 def _mean(summary: str) -> str:
     return f"{_total(f'{summary}_sum')} / ({_total(f'{summary}_count')} > 0)"
+
+
+def _problems(kinds: str) -> tuple[PanelQuery, ...]:
+    """Return a query for the problems that match the label filter `kinds`. A group without any has a single 0."""
+    counts = f"coord_problem{{{_GROUP},{kinds}}}"
+    expression = f"max by (group, kind) ({counts}) > 0 or on (group) max by (group) ({counts})"
+    return (PanelQuery("{{group}} {{kind}}", expression),)
 
 
 def _texts(texts: dict[int, str]) -> list[dict[str, Any]]:
@@ -217,8 +227,27 @@ _SHARD_ITEMS = tuple(
 )
 _ROLE_CHANGES = increase(f"coord_elastic_role_changes_total{{{_GROUP}}}", _INTERVAL, "role")
 _STARTED_EMPTY = f"coord_elastic_started_empty_timestamp_seconds{{{_GROUP}}}"
+_NOTICES = "|".join(NOTICE_KINDS)
+_PROBLEMS = _problems(f'kind!~"{_NOTICES}"')
 
 _COMMON_ROWS: dict[str, tuple[Panel, ...]] = {
+    "Health": (
+        Panel(
+            "Problems",
+            _PROBLEMS,
+            kind="stat",
+            width=16,
+            limit=1,
+            description="Run `coord status` to see each problem and its remedy.",
+        ),
+        Panel(
+            "Notices",
+            _problems(f'kind=~"{_NOTICES}"'),
+            kind="stat",
+            description="States that are deliberate or usually need no action.",
+        ),
+        Panel("Problems over time", _PROBLEMS, width=24),
+    ),
     "Jobs, elections and locks": (
         _JOBS,
         _ELECTIONS,
@@ -373,6 +402,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
             "format": "table" if panel.kind == "table" else "time_series",
             "instant": instant,
             "range": not instant,
+            **({"interval": _MIN_STEP} if _RATE in query.expression else {}),
         }
         for number, query in enumerate(panel.queries)
     ]
@@ -388,7 +418,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
     }
     if panel.kind == "bars":
         defaults["custom"] = {"drawStyle": "bars", "fillOpacity": 80, "stacking": {"mode": "normal"}}
-        result |= {"type": "timeseries", "interval": "1m", "maxDataPoints": 150}
+        result |= {"type": "timeseries", "interval": _MIN_STEP, "maxDataPoints": 150}
     elif panel.kind == "table":
         result["fieldConfig"]["overrides"] = [_override(query) for query in panel.queries]
         result["transformations"] = _join({f"Value #{target['refId']}": target["legendFormat"] for target in targets})
@@ -415,7 +445,8 @@ def _join(values: dict[str, str]) -> list[dict[str, Any]]:
 def _variables() -> list[dict[str, Any]]:
     named = "coord_job_running|coord_election_leader_changes_total|coord_named_lock_holders"
     queries = {
-        "group": "label_values(coord_up, group)",
+        "namespace": "label_values(coord_up, namespace)",
+        "group": f"label_values(coord_up{{{_filter('namespace')}}}, group)",
         "node": f"label_values(coord_up{{{_GROUP}}}, node)",
         "name": f'label_values({{__name__=~"{named}",{_GROUP}}}, name)',
     }

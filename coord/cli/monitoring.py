@@ -33,6 +33,7 @@ def _print(text: str) -> int:
 def _scrape_config(targets: list[str]) -> str:
     quoted = ", ".join(map(json.dumps, targets))
     return (
-        "scrape_configs:\n  - job_name: coord\n    scrape_interval: 10s\n    static_configs:\n"
+        "scrape_configs:\n  - job_name: coord\n    scrape_interval: 10s\n"
+        "    honor_labels: true\n    static_configs:\n"
         f"      - targets: [{quoted}]\n"
     )

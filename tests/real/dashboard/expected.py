@@ -49,8 +49,16 @@ class Expected:
         self._scraped = Range(self.at - 2, time.time())
 
     def panels(self) -> dict[str, Series]:
-        application = self._application() | self._schedules() | self._shards()
+        application = self._problems() | self._application() | self._schedules() | self._shards()
         return application | self._raft() | self._elastic() | self._throughput() | self._resources()
+
+    def _problems(self) -> dict[str, Series]:
+        """Return the highest stored count of each kind, because the members check for problems at different times."""
+        counts: Counter[str] = Counter()
+        for series in self.samples.prometheus.query("coord_problem", self.at):
+            counts |= Counter({series["metric"]["kind"]: int(series["value"][1])})
+        problems = {kind: exactly(count) for kind, count in counts.items()} or {"": ZERO}
+        return {"Problems": problems, "Notices": {"": ZERO}, "Problems over time": problems}
 
     def _application(self) -> dict[str, Series]:
         total, recent = self.ledger.total, self.last_interval.total

@@ -20,7 +20,7 @@ from support.waiting import MAX_WAIT
 
 PROGRAM = shutil.which("prometheus")
 _pause = threading.Event()
-_CONFIG = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}}
+_CONFIG = "global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [rules.yml]\n"
 
 #: Divides the durations in the rules: ten minutes become 30 s. It cannot be higher, because an election takes 3 s.
 FASTER = 20
@@ -48,13 +48,16 @@ class ScrapedGroup(Group):
 class Prometheus:
     """A Prometheus process, which is killed at the end of the `with` block."""
 
-    def __init__(self, directory: Path, targets: list[str], rules: str = "groups: []\n") -> None:
+    def __init__(
+        self, directory: Path, targets: list[str], rules: str = "groups: []\n", scrape_configs: str = ""
+    ) -> None:
+        """Start scraping `targets`, or else use `scrape_configs`, which is that section of prometheus.yml."""
         assert PROGRAM is not None
         (directory / "rules.yml").write_text(rules)
         scrape = {"job_name": "coord", "static_configs": [{"targets": targets}]}
         # JSON is valid YAML.
-        config = {**_CONFIG, "rule_files": ["rules.yml"], "scrape_configs": [scrape]}
-        (directory / "prometheus.yml").write_text(json.dumps(config))
+        config = _CONFIG + (scrape_configs or f"scrape_configs: [{json.dumps(scrape)}]\n")
+        (directory / "prometheus.yml").write_text(config)
         self._address = next(free_addresses()).removeprefix("tcp://")
         self._log = directory / "prometheus.log"
         with self._log.open("wb") as log:

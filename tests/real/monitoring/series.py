@@ -79,6 +79,8 @@ def _member(name: str) -> dict[str, str]:
     own = f'group="g",node="{name}"'
     found = _application(name) | {
         of("coord_election_has_leader", name, name="scheduler"): steady(1),
+        **{of("coord_problem", name, kind=kind): steady(0) for kind in ("moved", "disk", "link", "refused", "failing")},
+        of("coord_problem", name, kind="paused"): steady(1),
         of("coord_shards_items", name): steady(16),
         of("coord_shards_unowned", name): steady(0),
         f"coord_raft_has_leader{{{own}}}": steady(1),
@@ -116,6 +118,8 @@ def _member(name: str) -> dict[str, str]:
 
 
 HEALTHY = _member("a") | _member("b") | _member("c") | _application("client")
+#: A series that exists only if a target has its own label `node`.
+OVERWRITTEN = of("coord_up", "machine", exported_node="a")
 
 
 def scraped(series, targets):

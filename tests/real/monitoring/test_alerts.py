@@ -9,7 +9,19 @@ import pytest
 from coord.metrics import dashboard
 from coord.metrics.alerts import ALERTS, render
 from coord.metrics.families import FAMILIES
-from monitoring.series import AT, HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
+from monitoring.series import (
+    AT,
+    HEALTHY,
+    OVERWRITTEN,
+    needs_promtool,
+    of,
+    promtool,
+    returns,
+    rising,
+    scraped,
+    steady,
+    step,
+)
 from support.pages import read
 
 MEMBERS = ("a", "b", "c")
@@ -20,6 +32,10 @@ RULES = render().replace("for: 1d", "for: 20m").replace("for: 1h", "for: 20m")
 
 def all_of(metric, values, nodes=MEMBERS, **labels):
     return {of(metric, node, **labels): values for node in nodes}
+
+
+def problem(kind):
+    return all_of("coord_problem", steady(1), kind=kind)
 
 
 def slow(metric, node):
@@ -65,6 +81,8 @@ def without(prefix, node=""):
 
 #: For each alert, the changes to the healthy series that fire it.
 CASES = {
+    "CoordProblem": problem("moved"),
+    "CoordLabelOverwritten": {OVERWRITTEN: steady(1)},
     "CoordJobsFail": job(steady(2), steady(100)),
     "CoordScheduleOverdue": schedule(rising(60)),
     "CoordWorkUnserved": all_of("coord_unserved_work", steady(2), NODES),
@@ -104,6 +122,18 @@ CASES = {
 #: Further changes, and the only alert that fires, if any.
 SCENARIOS = {
     "healthy group": ({}, None),
+    "brief problem": (all_of("coord_problem", step(0, 1, 37), kind="moved"), None),
+    "problem of a node that keeps crashing": (
+        {of("coord_problem", "a", kind="moved"): "1 stale " * 22},
+        "CoordProblem",
+    ),
+    "stalled disk": (problem("disk"), "CoordProblem"),
+    "full disk": (problem("disk") | CASES["CoordDiskFull"], "CoordDiskFull"),
+    "followers are partitioned": (problem("link"), "CoordProblem"),
+    "workers use another member": (problem("link") | CASES["CoordMemberNoLeader"], "CoordMemberNoLeader"),
+    "member is refused": (problem("refused") | CASES["CoordMemberNoLeader"], "CoordMemberNoLeader"),
+    "hook does not stop": (problem("failing"), "CoordProblem"),
+    "hook keeps raising": (problem("failing") | CASES["CoordHookErrors"], "CoordHookErrors"),
     "starved member has no slow disk": (
         slow("coord_loop_lag_seconds", "b") | slow("coord_wal_fsync_seconds", "b"),
         "CoordLoopStarved",
@@ -127,7 +157,7 @@ SCENARIOS = {
         "CoordWritesGivenUp",
     ),
     "few writes time out": ({of("coord_raft_proposals_total", "b", result="given_up"): rising(4)}, None),
-    "job failed once": (job(steady(1), steady(100)), None),
+    "job failed once": (problem("failing") | job(steady(1), steady(100)), None),
     "job never succeeded": (job(steady(2), steady(0)), "CoordJobsFail"),
     "job crashes the only scraped process": (
         without("coord_job_") | job("3 stale " * 22, "0 stale " * 22, ["a"]),
@@ -238,20 +268,20 @@ PERMANENT = [
 ]
 
 
-def check(directory, names, interval):
+def check(directory, names, interval, label="group"):
     """Check that in each of these cases one instance of each expected alert fires, and nothing else.
 
-    The cases share one run of promtool, in which each has its own group. Rules are evaluated every `interval`.
+    The cases share one run of promtool, in which each has its own `label`. Rules are evaluated every `interval`.
     """
     series, checks = {}, []
     for name in names:
         changed, alerts = EXPECTATIONS[name]
-        assert changed.keys() <= HEALTHY.keys(), changed.keys() - HEALTHY.keys()
-        group = f'group="{name}"'
+        assert changed.keys() <= {*HEALTHY, OVERWRITTEN}, changed.keys() - HEALTHY.keys()
+        group = f'group="{name}"' if label == "group" else f'group="g",{label}="{name}"'
         series |= {key.replace('group="g"', group): values for key, values in (HEALTHY | changed).items()}
         firing = f'count by (alertname) (ALERTS{{alertstate="firing",{group}}})'
         checks.append(returns(firing, {f'{{alertname="{alert}"}}': 1 for alert in alerts}))
-    checks.append(returns('ALERTS{group=""}', {}))
+    checks.append(returns(f'ALERTS{{{label}=""}}', {}))
     promtool(directory, [(scraped(series, 2), {"promql_expr_test": checks})], RULES, interval)
 
 
@@ -259,6 +289,35 @@ def check(directory, names, interval):
 @pytest.mark.parametrize("batch", range(4))
 def test_permanent_conditions_fire_only_their_alerts(tmp_path, batch):
     check(tmp_path, PERMANENT[batch::4], "10m")
+
+
+@needs_promtool
+@pytest.mark.parametrize(
+    "alert", [name if name == "CoordNoLeader" else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
+)
+def test_alerts_keep_the_namespace_and_separate_groups_of_the_same_name(tmp_path, alert):
+    check(tmp_path, ["healthy group", alert], "10m", "namespace")
+
+
+@needs_promtool
+def test_only_problems_without_another_alert_fire_the_general_alert(tmp_path):
+    alerted = [
+        "moved",
+        "disk",
+        "link",
+        "refused",
+        "failing",
+        "writes",
+        "member unstable",
+        "clock",
+        "kind of a later release",
+    ]
+    notices = ["member behind", "unknown", "delayed", "paused"]
+    of_members = ["unreachable", "quorum", "member down"]
+    of_work = ["unserved", "no candidate", "overdue", "lock wait"]
+    series = {of("coord_problem", "a", kind=kind): steady(1) for kind in alerted + notices + of_members + of_work}
+    firing = returns('count by (kind) (ALERTS{alertstate="firing"})', {f'{{kind="{kind}"}}': 1 for kind in alerted})
+    promtool(tmp_path, [(scraped(series, 2), {"promql_expr_test": [firing]})], RULES, "10m")
 
 
 @needs_promtool

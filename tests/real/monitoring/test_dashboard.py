@@ -60,7 +60,7 @@ def test_panels_that_need_members_are_in_collapsed_rows():
     client = client_sample(Counters(metric_values={"pending": 0, "locks_held": 0}))
     on_postgresql = {key[0] for key in client.counters | client.gauges}
     on_postgresql |= {name for name, family in FAMILIES.items() if family.kind or name.startswith("coord_shards_")}
-    on_postgresql |= {"coord_raft_has_leader", "coord_sessions", "coord_config_keys"}
+    on_postgresql |= {"coord_raft_has_leader", "coord_sessions", "coord_config_keys", "coord_problem"}
     visible = json.dumps([item for item in DASHBOARD["panels"] if not item.get("collapsed")])
     assert set(re.findall(r"(coord_\w+?)(?:_total|_sum|_count|_bucket)?\b", visible)) - on_postgresql == set()
 
@@ -83,13 +83,13 @@ def test_panels_by_node_have_data_in_a_real_group(tmp_path: Path) -> None:
             return len(prometheus.query("count_over_time(coord_up[1m]) > 5")) == 3
 
         until(busy, "each was scraped some times")
-        by_node = {key: expression for key, expression in QUERIES.items() if "${name" not in expression}
+        by_node = {key: expression for key, expression in QUERIES.items() if "${name:" not in expression}
         # `elastic/test_monitoring.py` checks that elastic groups have these.
         by_node = {key: expression for key, expression in by_node.items() if "coord_elastic_" not in expression}
         assert [
             key for key, expression in by_node.items() if not prometheus.query(interpolate(expression, "10s"))
         ] == []
-        for variable in DASHBOARD["templating"]["list"][1:3]:
+        for variable in DASHBOARD["templating"]["list"][2:4]:
             selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]).groups()
             assert prometheus.query(interpolate(selector))[0]["metric"][label]
 
@@ -124,6 +124,24 @@ def test_no_query_depends_on_the_number_of_targets(tmp_path):
         checks.append(returns(f"(sum({once}) > 0) / sum({twice})", {"{}": 1}))
         checks.append(returns(f"count({interpolate(expression)}) / count({once})", {"{}": 2}))
     promtool(tmp_path, [(scraped(series, 1) | scraped(other_group, 2), {"promql_expr_test": checks})])
+
+
+@needs_promtool
+def test_rates_have_data_when_zoomed_in_with_one_scrape_a_minute(tmp_path):
+    series = {}
+    checks = []
+    for target in (target for panel in PANELS for target in panel["targets"] if "$__rate_interval" in target["expr"]):
+        for metric in re.findall(r"coord_\w+", target["expr"]):
+            series |= {of(metric, "a", le=bound): rising(60) for bound in ("1", "+Inf")}
+        # When zoomed in, Grafana's window is four times the query's minimum step, which defaults to 15 s.
+        window = 4 * int(target.get("interval", "15s").removesuffix("s"))
+        checks.append(returns(f"count({interpolate(target['expr'], f'{window}s')} > 0)", {"{}": 1}, "40m30s"))
+    assert checks
+    promtool(tmp_path, [(series, {"promql_expr_test": checks})])
+
+
+def test_problems_come_first():
+    assert min(PANELS, key=lambda panel: (panel["gridPos"]["y"], panel["gridPos"]["x"]))["title"] == "Problems"
 
 
 @needs_promtool
@@ -243,6 +261,6 @@ def test_names_with_special_characters_can_be_selected(tmp_path):
     holders = QUERIES["Locks", "Holders"]
     checks = [returns(interpolate(holders, name=[name]), named(name, 1)) for name in names]
     checks += [returns(f"count({interpolate(holders, name=chosen)})", {"{}": len(names)}) for chosen in (names, [])]
-    selector = re.fullmatch(r"label_values\((.*), name\)", DASHBOARD["templating"]["list"][3]["query"])[1]
+    selector = re.fullmatch(r"label_values\((.*), name\)", DASHBOARD["templating"]["list"][4]["query"])[1]
     checks.append(returns(f"count({interpolate(selector)})", {"{}": len(names)}))
     promtool(tmp_path, [(series, {"promql_expr_test": checks})])

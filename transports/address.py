@@ -87,9 +87,18 @@ def parse_peer(text: str, field: str = "peers") -> Address:
         return address
     if address.port == 0:
         raise ConfigurationError(f"{field}: {text!r} has port 0, so peers cannot connect to it. {_EXAMPLE}")
-    if address.host == "*" or (_is_numeric(address.host) and _ip(address.host).is_unspecified):
+    if is_wildcard(text):
         raise ConfigurationError(f"{field}: {text!r} means every interface, so peers cannot connect to it. {_EXAMPLE}")
     return address
+
+
+def is_wildcard(text: str) -> bool:
+    """Return whether `text` is a valid address that means every interface."""
+    try:
+        host = _parse(text, "").host
+    except ConfigurationError:
+        return False
+    return host == "*" or (_is_numeric(host) and _ip(host).is_unspecified)
 
 
 def parse_peers(addresses: Mapping[str, str]) -> tuple[dict[str, Address], dict[str, str]]:

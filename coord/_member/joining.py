@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from coord._consensus.raft import sender_check
 from coord._consensus.raft.initial_state import InitialState
-from coord._consensus.raft.membership import REPLACE, MemberRecord, is_long, membership_of
+from coord._consensus.raft.membership import REPLACE, MemberRecord, Membership, is_long, membership_of
 from coord._consensus.raft.messages import Message, Unknown
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.storage.base import Recovered
@@ -31,6 +31,7 @@ from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
 from coord._platform.logs import Log
 from coord.errors import StorageError
+from coord.transports.address import is_wildcard
 
 _log = Log("coord.raft")
 
@@ -72,6 +73,21 @@ def start_of(
         recovered.damage,
         expect,
     )
+
+
+def without_wildcard(addresses: Mapping[str, str], name: str, membership: Membership) -> Mapping[str, str]:
+    """Return `addresses`, with the stored address of member `name` in place of one that means every interface."""
+    record = membership.members.get(name)
+    if record is None or not record.address or is_wildcard(record.address) or not is_wildcard(addresses.get(name, "")):
+        return addresses
+    _log.warning(
+        "%s: COORD_PEERS (peers=) is missing, and other members cannot connect to %s. This member keeps its stored "
+        "address %s. Restore the setting, or set COORD_ADVERTISE (advertise=).",
+        name,
+        addresses[name],
+        record.address,
+    )
+    return {**addresses, name: record.address}
 
 
 class Joining:
@@ -190,6 +206,8 @@ class Joining:
                     replica.record_unknown_peer(sender)
                     replica.send(sender.name, Unknown(replica.core.term, reason))
                 return
+            if is_wildcard(message.address):
+                return  # a member of 0.6.0 or earlier has lost its peers setting
             # Do this even if the address is unchanged, because the sender may only just have been accepted.
             _store_bounded(self._introduced, sender.name, (sender.incarnation, message.address))
             self.connect()

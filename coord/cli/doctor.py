@@ -115,7 +115,7 @@ def _client_findings(settings: Settings, options: Options) -> Iterator[Finding]:
             round_trip = clock() - started_at
             yield Finding("group", PASSED, f"group {client.group!r} has revision {revision} on {client.home!r}", why)
     except CoordError as error:
-        yield Finding("group", ERROR, str(error), why, "Correct this, and run the command again.")
+        yield Finding("group", ERROR, str(error), why, "Check the endpoints, the keys and the servers.")
         return
     yield checks.warn_unless(
         "timeouts",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import socket
 import subprocess
@@ -24,6 +25,7 @@ from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import PREVIOUS
 from coord._consensus.storage.seen_group import has_seen_group
 from elastic.fleet import python_environment
+from health.hosts import get
 from support.ports import free_port
 from support.waiting import until
 
@@ -137,6 +139,25 @@ def test_a_node_takes_its_generated_name(hosts: Hosts, monkeypatch: pytest.Monke
     hosts.handles.append(node := coord.Node(**{**hosts.arguments("n"), **addresses}, options=OPTIONS))
     node.start(60)
     assert node.name == read_identity(OsFiles(), str(hosts.directory / "n")).name != "node"
+
+
+def test_a_spare_routes_to_its_leading_worker_and_reports_an_outage(hosts: Hosts) -> None:
+    voters_and_learners = [hosts.with_locks(), *hosts.ready(*"bcdefg")]
+    port = free_port()
+    (spare,) = hosts.ready("s", metrics=port)
+    with spare.election("poller").lead(60):
+        until(lambda: get(port, "elected/poller")[0] == 200)
+    assert get(port, "elected/poller")[0] == 503
+
+    until(lambda: sum(members(spare).values()) == 3)
+    is_voter = members(spare)
+    for name, host in zip("abcdefg", voters_and_learners, strict=True):
+        if is_voter[name]:
+            host.stop(0)
+    until(lambda: re.search(r'coord_problem\{.*kind="quorum".*\} 1', get(port, "metrics")[1]))
+    assert run("status", "-d", str(hosts.directory / "s")).stdout.startswith("quorum: ")
+    doctor = run("doctor", "--seconds", "0.1", "-o", "json", "-d", str(hosts.directory / "s"))
+    assert doctor.returncode == 1 and "This host is a spare, and no member" in doctor.stdout
 
 
 @pytest.mark.usefixtures("no_linger")

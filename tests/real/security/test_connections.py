@@ -19,6 +19,7 @@ from coord._backends.control.errors import FAILED, exit_code
 from coord._consensus.raft.messages import TimeoutNow
 from coord._consensus.security.keys import generate
 from coord._consensus.wire.peer_codec import encode
+from coord.transports.dialer import Dialer
 from security.secure_group import SecureGroup
 from support.node_group import STEADY
 from support.ports import free_port
@@ -115,6 +116,31 @@ def test_interrupted_handshakes_are_not_an_authentication_failure() -> None:
         finally:
             relay.shutdown()
         assert relay.cuts == 0
+
+
+class StallsHandshakes(TcpProxy):
+    stalled = 0
+
+    def _forward(self, piece, upward, request):
+        self.stalled += b"HELLO" in piece
+        return b"" if b"HELLO" in piece else piece
+
+
+def test_handshakes_that_time_out_do_not_suggest_a_wrong_key(monkeypatch) -> None:
+    monkeypatch.setattr("coord.transports.zeromq.HANDSHAKE_TIMEOUT_MS", 300)
+    keys = coord.Keys("17" * 32)
+    port = free_port()
+    with (
+        coord.Node("a", bind=f"tcp://127.0.0.1:{port}", keys=keys, registry=None),
+        closing(StallsHandshakes(port)) as proxy,
+        closing(Dialer(keys=keys)) as dialer,
+    ):
+        # A delayed thread may read a handshake's start and end together.
+        monkeypatch.setattr("coord.transports.link._PROMPT_SECONDS", -1.0)
+        dialer.start()
+        dialer.set_peers({"a": f"tcp://127.0.0.1:{proxy.port}"})
+        until(lambda: dialer.poll(0.05) or proxy.stalled >= 4)
+        assert dialer.events() == []
 
 
 class HangsUpFirst(socketserver.BaseRequestHandler):

@@ -169,7 +169,7 @@ def test_ok_to_stop_does_not_count_a_member_that_answered_just_before(site, monk
 
     monkeypatch.setattr(ok_to_stop, "clock", caller_of(leader).loop.clock)
     monkeypatch.setattr(ok_to_stop.time, "sleep", group.run)
-    assert ok_to_stop._await_fresh_answers(Connection(), follower.name, 10) == 0
+    assert ok_to_stop._await_fresh_answers(Connection(), follower.name, 10).tolerance == 0
     group.pause(victim.name)
     assert view.group_facts(1)["assessment"]["tolerance"] == 1
     with pytest.raises(CommandError, match=f"Member {victim.name} does not respond"):

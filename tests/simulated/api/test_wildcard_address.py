@@ -1,0 +1,27 @@
+"""A member that has lost its peers setting knows only its `bind`, which may mean every interface."""
+
+import pytest
+
+import coord.testing
+from coord._member import joining, replica
+
+
+@pytest.mark.parametrize("is_old_release", [False, True])
+@pytest.mark.parametrize("bind", ["tcp://0.0.0.0:7400", "tcp://[::]:7400"])
+def test_the_member_keeps_its_stored_address(bind, is_old_release, monkeypatch):
+    warnings = []
+
+    def lose_peers(addresses, name, membership):
+        return {name: bind} if is_old_release else joining.without_wildcard({name: bind}, name, membership)
+
+    with coord.testing.Group(virtual=True) as group:
+        name = group.followers()[0].name
+        group[name].config["key"] = 1
+        group.kill(name)
+        monkeypatch.setattr(replica, "without_wildcard", lose_peers)
+        monkeypatch.setattr(joining._log, "warning", lambda text, *arguments: warnings.append(text))
+        group.restart(name)
+        group.run(5)
+        group[name].config["key"] = 2
+        assert bind not in {member.address for member in group.leader().cluster.members()}
+    assert is_old_release or "COORD_PEERS" in warnings[0]

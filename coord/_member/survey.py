@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from itertools import starmap
 from typing import NamedTuple
 
 from coord._consensus.wire.frame import Identity
@@ -160,7 +161,7 @@ class Survey:
         )
         self._add_rows(facts, core.name, self._own_rows(), now)
         for name, answer in answers.items():
-            self._add_rows(facts, name, map(PeerRow._make, answer.report.peers), answer.asked_at)
+            self._add_rows(facts, name, starmap(PeerRow, answer.report.peers), answer.asked_at)
         return facts
 
     def _add_rows(self, facts: SurveyFacts, observer: str, rows: Iterable[PeerRow], made_after: float) -> None:

@@ -49,6 +49,7 @@ _REASONS = {
 #: Log text for an ageing lease. If this process was paused, the group is not the cause.
 _UNANSWERED = "no renewal was acknowledged for %.1f s"
 _WAS_PAUSED = "this process was paused, and no renewal was acknowledged for %.1f s"
+_WAS_WITHHELD = "the health check failed or session.beat() was missed, so the session was not renewed for %.1f s"
 #: For log messages: what a state means, or why the session's last lease ended.
 _MEANINGS = {
     VALID: "this process can hold locks",
@@ -200,6 +201,13 @@ class OwnSession:
     @property
     def _renews(self) -> bool:
         return self.is_open and not self.leaving and self.lease.ended in ("", LAPSED)
+
+    def withholds_renewals(self, lease: Lease, now: float) -> bool:
+        """Return whether a missed heartbeat is the reason why `lease` is not renewed. Any thread may call this.
+
+        A paused process misses its heartbeat too, but its renewals stop well before that heartbeat is due.
+        """
+        return self.beat_by <= min(now, lease.confirmed_at + 1.5 * self._options.keepalive)
 
     def renew_now(self) -> None:
         """Schedule an immediate renewal, because renewals sent to a previous leader are lost."""
@@ -381,7 +389,9 @@ class OwnSession:
         is_problem = lease.ended == "superseded" or (state == EXPIRED and self.has_keys and not is_clean)
         log = _log.warning if is_problem else _log.debug
         meaning = _MEANINGS.get(lease.ended or state, _MEANINGS[state])
-        if lease.late:
+        if self.withholds_renewals(lease, self._context.now):
+            meaning = meaning.replace(_UNANSWERED, _WAS_WITHHELD)
+        elif lease.late:
             meaning = meaning.replace(_UNANSWERED, _WAS_PAUSED)
         now = self._context.now
         times = (now - lease.confirmed_at, lease.remaining(now))[: meaning.count("%")]

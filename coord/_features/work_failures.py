@@ -15,7 +15,9 @@ from coord._features.calls.caller import Caller, CallerVar
 from coord._features.config_map import ConfigMap
 from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
+from coord._features.locks.hold import request_of
 from coord._platform.logs import Log
+from coord._platform.passwords import without_passwords
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.job_summary import text_in
 from coord._records.work import Work
@@ -36,6 +38,8 @@ _log = Log("coord.dashboard")
 _WRITE_SECONDS = 2.0
 #: A process records shard failures that are this close together only once. Must be well below the shortest probation.
 _BURST_SECONDS = 5.0
+#: Stuck work is recorded again after this many seconds. Must be below the shortest probation, or its problem flaps.
+STUCK_REPEAT_SECONDS = 10.0
 
 
 def record_failure(
@@ -55,23 +59,50 @@ def record_failure(
     """
     if not leadership.held():
         return  # the loss probably caused the error, and a successor may already be working
+    failure = _new_failure(caller, loop, leadership, describe(error), traceback_of(error), item, ran=ran, retry=retry)
+    _store(caller, loop, work, failure, min(_WRITE_SECONDS, leadership.remaining()), is_new=True)
+
+
+def record_stuck(
+    caller: Caller,
+    loop: Loop,
+    work: Work,
+    leadership: Leadership,
+    text: str,
+    stack: str,
+    *,
+    item: str,
+    is_new: bool,
+    timeout: float,
+) -> None:
+    """Record that `work` has not stopped in time, even if it has lost its lock. Logs a write that fails."""
+    failure = _new_failure(caller, loop, leadership, text, without_passwords(stack), item, ran=0.0, retry=0.0)
+    _store(caller, loop, work, failure, min(_WRITE_SECONDS, timeout), is_new=is_new)
+
+
+def _new_failure(
+    caller: Caller, loop: Loop, leadership: Leadership, text: str, stack: str, item: str, *, ran: float, retry: float
+) -> WorkFailure:
     now = loop.wall_clock()
-    failure = WorkFailure(
-        error=stored_error(describe(error)),
-        traceback=stored_traceback(traceback_of(error)),
+    return WorkFailure(
+        error=stored_error(text),
+        traceback=stored_traceback(stack),
         by=caller.name,
-        token=str(leadership.token),
+        token=str(request_of(leadership).token),
         item=text_in(item),
         at=now,
         failures=1,
         retries={caller.name: now + retry},
         probation=probation_after(ran),
     )
+
+
+def _store(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, timeout: float, *, is_new: bool) -> None:
     writer = _WRITER.get(caller)
     if work.kind == "shard" and not writer.starts_burst(work, failure):
         return
     try:
-        _write(caller, loop, work, failure, loop.clock() + min(_WRITE_SECONDS, leadership.remaining()))
+        _write(caller, loop, work, failure, loop.clock() + timeout, is_new=is_new)
     except CoordError as refusal:
         if writer.logged is not type(refusal):
             writer.logged = type(refusal)
@@ -109,7 +140,7 @@ class _Writer:
 _WRITER: CallerVar[_Writer] = CallerVar(_Writer, per_run=True)
 
 
-def _write(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, deadline: float) -> None:
+def _write(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, deadline: float, *, is_new: bool) -> None:
     def time_left() -> float:
         if (seconds := deadline - loop.clock()) <= 0:
             raise Unavailable("The group did not respond in time.")
@@ -121,7 +152,8 @@ def _write(caller: Caller, loop: Loop, work: Work, failure: WorkFailure, deadlin
         others = [] if record else newest_first(caller.config_as_of(False, time_left()))
         transaction = ConfigMap(caller).transaction(timeout=time_left())
         transaction.require_revision(key, record.revision if record else 0)
-        transaction.put(key, failure.following(decode_failure(record) if record else None)._asdict(), ttl=KEEP_SECONDS)
+        previous = decode_failure(record) if record else None
+        transaction.put(key, failure.following(previous, is_new=is_new)._asdict(), ttl=KEEP_SECONDS)
         # Concurrent writers can exceed the limit. The next new record removes the excess, as far as a transaction can.
         for oldest, _ in others[RECORDS_MAX - 1 :][-RECORDS_MAX:]:
             if oldest != key:

@@ -137,18 +137,18 @@ def is_awaited() -> bool:
 
 
 #: The threads that wait for a task of asyncio, each with a function that returns whether it is called on that task's
-#: event loop.
-_task_waits: dict[int, Callable[[], bool]] = {}
+#: event loop, and one that returns the task's coroutine.
+_task_waits: dict[int, tuple[Callable[[], bool], Callable[[], object]]] = {}
 
 
 @contextmanager
-def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
+def waiting_for_task(is_on_its_loop: Callable[[], bool], find_coroutine: Callable[[], object]) -> Iterator[None]:
     """Mark the current thread as waiting for an asyncio task.
 
     The thread cannot continue while that task's event loop is blocked.
     """
     number = threading.get_ident()
-    _task_waits[number] = is_on_its_loop
+    _task_waits[number] = is_on_its_loop, find_coroutine
     try:
         yield
     finally:
@@ -157,8 +157,14 @@ def waiting_for_task(is_on_its_loop: Callable[[], bool]) -> Iterator[None]:
 
 def needs_caller(thread: int | None) -> bool:
     """Return whether `thread` is waiting for a task on the caller's event loop."""
-    is_on_its_loop = _task_waits.get(thread or 0)
+    is_on_its_loop, _ = _task_waits.get(thread or 0, (None, None))
     return is_on_its_loop is not None and is_on_its_loop()
+
+
+def coroutine_awaited_by(thread: int) -> object:
+    """Return the coroutine of the task that `thread` is waiting for, or None."""
+    _, find_coroutine = _task_waits.get(thread, (None, None))
+    return None if find_coroutine is None else find_coroutine()
 
 
 def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:

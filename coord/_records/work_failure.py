@@ -48,13 +48,13 @@ class WorkFailure(NamedTuple):
     def recovers_at(self) -> float:
         return self.retry_at + self.probation
 
-    def following(self, previous: WorkFailure | None) -> WorkFailure:
-        """Return the record that replaces `previous`."""
+    def following(self, previous: WorkFailure | None, *, is_new: bool = True) -> WorkFailure:
+        """Return the record that replaces `previous`. A failure that only persists is not counted again."""
         if previous is None or self.at > previous.retry_at + _PROBATION_SECONDS_MAX:
             return self
         retries = previous.retries | {self.by: max(self.retry_at, previous.retries.get(self.by, 0.0))}
         return self._replace(
-            failures=1 if self.at >= previous.recovers_at else previous.failures + 1,
+            failures=1 if self.at >= previous.recovers_at else previous.failures + int(is_new),
             retries=_latest(retries),
             probation=max(self.probation, previous.probation),
         )

@@ -189,7 +189,7 @@ def block_on(
         task.add_done_callback(inbox.put)
 
     if loop is not None and loop is not running_event_loop():
-        with waiting_for_task(lambda: running_event_loop() is loop):
+        with waiting_for_task(lambda: running_event_loop() is loop, lambda: result):
             schedule_on_loop(loop, partial(start, loop))
             while not loop.is_closed() or not inbox.empty():
                 try:

@@ -26,7 +26,7 @@ from coord._features.locks.hold import lost_event, why_not_held
 from coord._features.signatures import AsyncLeaderDecorator
 from coord._features.work import AsyncHook
 from coord._platform.callbacks import check_callable, check_result
-from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, when_set
+from coord._platform.event_loops import Interruption, TaskWaiter, outcome_of, running_event_loop, this_task, when_set
 from coord._platform.logs import Log
 from coord._platform.scopes import calling_frame
 from coord._platform.statements import attach, with_backstop
@@ -219,6 +219,7 @@ class Lead:
         elected, campaign = TaskWaiter(), Cancellation()
         self._left, self._was_elected = ReentrantEvent(), False
         attach(self, calling_frame(), SimpleNamespace(abandon=partial(self._abandon, campaign)))
+        self._task = weakref.ref(this_task())  # the thread must not keep an abandoned task alive
         self._served = spawn(partial(self._serve, campaign, elected, self._left, asyncio.get_running_loop()))
         try:
             await elected.wait(float("inf"))
@@ -267,10 +268,14 @@ class Lead:
             campaign.cancel()
         self._left.set()  # an interrupted call may have set the flag without waking the thread
 
+    def _coroutine(self) -> object:
+        task = self._task()
+        return None if task is None else task.get_coro()
+
     def _serve(
         self, campaign: Cancellation, elected: TaskWaiter, left: threading.Event, loop: asyncio.AbstractEventLoop
     ) -> None:
-        with waiting_for_task(lambda: running_event_loop() is loop), ExitStack() as stack:
+        with waiting_for_task(lambda: running_event_loop() is loop, self._coroutine), ExitStack() as stack:
             try:
                 elected.done(campaign.run(partial(stack.enter_context, self._election.lead(self._timeout))))
             except Exception as error:
@@ -322,13 +327,14 @@ def leader_only(
             function.prepare(arguments, keywords)
             leadership: Leadership | None = await bridge.query(find)
             if leadership is not None:
-                this_call = object()
+                this_call = call_as(leadership, arguments, keywords)
                 try:
                     calls_of(leadership)[this_call] = threading.get_ident()
                     if may_work(leadership):  # the event loop may have been blocked since `find`
-                        return await call_as(leadership, arguments, keywords)
+                        return await this_call
                 finally:
                     calls_of(leadership).pop(this_call, None)
+                    this_call.close()
             if otherwise == "raise":
                 raise NotHeld(
                     f"{bridge.sync.name!r} does not lead election {name!r}, so {function.label} was not called."

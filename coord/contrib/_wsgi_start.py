@@ -104,8 +104,10 @@ def serve_after(caller: Caller, importing: list[Any], seconds: float) -> None:
         if not has_requests() and _serves_once_loaded():
             caller.serving.request(Evidence.LOADED)
             caller.lifecycle.connect_soon()
+        caller.serving.end_startup()
 
     if _serves_once_loaded():
+        caller.serving.begin_startup()
         delayed.call_later(0.0, serve, not_while=is_loading, if_skipped=_PATCHED_LATE)
 
 

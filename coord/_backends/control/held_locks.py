@@ -227,6 +227,7 @@ class _CommandHold:
             return
         try:
             self.undelayed = request_of(self.hold).delay < self._caller.options.session_ttl * NANOSECONDS
+            request_of(self.hold).on_overdue = None  # the command follows the lease, and stops its program in time
             self.hold.on_lost(self.done)
             if self._lock.name.startswith(ELECTION):
                 self._loop.post(self._answer_transfers)

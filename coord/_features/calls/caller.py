@@ -26,7 +26,6 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import copy_error
-from coord._process import frameworks
 from coord._process.coordinators.lifecycle import Lifecycle
 from coord._process.coordinators.serving import Serving
 from coord.errors import ClosedError, CoordError, ForkedError, OutcomeUnknown, QueueFull, Unavailable, Unsupported
@@ -199,7 +198,7 @@ class Caller:
             return
         if serving.explicit and serving.decision().serves:
             self.lifecycle.connect_soon()
-        elif frameworks.is_loading():
+        elif serving.is_loading:
             serving.expects_start = False
             serving.expect_start(self._check_started)
         else:

@@ -57,6 +57,10 @@ class RunLosses:
         """Whether the run can still count if its hold is replaced."""
         return not (self._is_shown or self._is_watching)
 
+    def may_have_seen(self, moment: int) -> bool:
+        """Return whether the function was shown a loss, which may be the one that happened at `moment`."""
+        return self._is_shown and moment > self._moment
+
     def may_be_unfinished(self, now: float) -> bool:
         """Apply the rule."""
         was_invalid = not self._lease.is_valid(now) or self._lease.invalid_at >= self._started_at

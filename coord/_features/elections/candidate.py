@@ -24,6 +24,7 @@ from coord._client.lock_request import GRANTED, WAITING
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import next_moment
+from coord._features.calls.transferred import record_transfer
 from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, is_clean_exit, may_work
 from coord._features.elections.term import Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
@@ -33,12 +34,12 @@ from coord._features.locks.hold import lapse, request_of, retire
 from coord._features.locks.lock import lock_delay
 from coord._features.reserved_names import warn_if_reserved
 from coord._features.work import AsyncHook, WorkCall
-from coord._features.work_failures import record_failure
+from coord._features.work_failures import STUCK_REPEAT_SECONDS, record_failure, record_stuck
 from coord._platform import forks, logs
 from coord._platform.callbacks import check_ignored, is_async, name_of
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.statements import InterruptSafeCondition
-from coord._platform.threads import BRIEF_WAIT_SECONDS, needs_caller
+from coord._platform.threads import BRIEF_WAIT_SECONDS, coroutine_awaited_by, needs_caller
 from coord._records.names import election_lock
 from coord._records.work import Work
 from coord.errors import CoordError, Moved, Unavailable
@@ -63,8 +64,10 @@ _EXIT_STATUS = 70
 _REFUSED_SECONDS = 1.0
 #: Seconds for which a hook may keep the later hooks waiting before this is logged.
 _BLOCKING_SECONDS = 5.0
-#: Seconds that `on_stuck="abort"` waits for its last message to reach the log.
+#: Seconds that `on_stuck="abort"` takes at most to record the failure and to flush the log.
 LOG_FLUSH_SECONDS = 1.0
+#: The part of that time that the record may take. The log is being written meanwhile.
+_ABORT_RECORD_SECONDS = 0.8
 #: Seconds between checks whether the `leader_only` calls of an ended term have returned.
 _CALLS_SECONDS = 0.05
 #: The maximum duration of one wait in seconds, and the value that means no limit.
@@ -146,6 +149,7 @@ class Candidate:
         #: The last refusal that was logged since this candidate was last elected.
         self._logged = ""
         self.error: CoordError | None = None
+        self._has_warned_about_return = False
         #: The threads that are currently running hooks.
         self._working: list[int] = []
         self._executors: dict[str, Dispatcher] = {}
@@ -282,6 +286,7 @@ class Candidate:
             return True
         if not term.finished:
             self._log_stuck(term, f"did not stop within {timeout:g} s, so the lock is kept", loop.name)
+            self._list_as_stuck(term, "the leader resigned")
         return False
 
     def has_stopped(self, term: Term | None, timeout: float, waited: float = 0.0) -> bool:
@@ -330,12 +335,16 @@ class Candidate:
         return any(thread == threading.get_ident() or needs_caller(thread) for thread in self._working[:])
 
     def _log_stuck(self, term: Term, what: str, member: str) -> None:
+        _log.error("%s: the work of %s %r %s.\n%s", member, self._noun, self.name, what, self._stacks_of(term))
+
+    def _stacks_of(self, term: Term) -> str:
         body = term.body
         threads = self._working if body is None else [*self._working, body.thread.ident]
-        stacks = [stack_of(thread, None) for thread in threads if thread is not None]
-        if calls_of(term.leadership):
+        stacks = [stack_of(thread, coroutine_awaited_by(thread)) for thread in threads if thread is not None]
+        if calls := calls_of(term.leadership).copy():
             stacks.append("A leader_only function has not returned.")
-        _log.error("%s: the work of %s %r %s.\n%s", member, self._noun, self.name, what, "\n".join(stacks))
+            stacks += dict.fromkeys(stack_of(thread, call) for call, thread in calls.items())
+        return "\n".join(stacks)
 
     def _run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
         """Call `act` with the condition held. Runs on the loop's thread.
@@ -537,6 +546,7 @@ class Candidate:
             return
         term.successor = successor
         term.is_transferred = True
+        record_transfer(self._caller, self.name)
         self._end_term(term, RESIGNED)
         if not term.finished:
             self._monitor_stop(term)  # unlike a resignation, a transfer has no caller that would notice stuck work
@@ -698,10 +708,28 @@ class Candidate:
                 term.called -= 1
             finally:
                 term.hook = None
+        self._warn_if_loop_ended(term)
+
+    def _warn_if_loop_ended(self, term: Term) -> None:
+        """Warn if the hooks have returned early, although the options only make sense for a hook that keeps running."""
+        expects_loop = self._on_stuck == "abort" and self.volunteered and self.is_served and not self.revoked_hooks
+        if expects_loop and not term.failed and may_work(term.leadership) and not self._has_warned_about_return:
+            self._has_warned_about_return = True
+            _log.warning(
+                "%s: the on_elected hook of election %r returned before `stopping` was set. This process stays the "
+                "leader, so no standby takes over. If the hook is a main loop, pass it to Election.run(), which "
+                "resigns when the loop ends. If the hook only starts the work, stop that work in an on_revoked hook.",
+                self._attached_loop.name,
+                self.name,
+            )
+
+    def _recorded_as(self) -> tuple[Work, str]:
+        """Return the work and the shard item under which failures are recorded."""
+        return Work("election", self.name), ""
 
     def _record_failure(self, term: Term, error: BaseException, *, ran: float, retry: float) -> None:
-        work = Work("election", self.name)
-        record_failure(self._caller, self._attached_loop, work, term.leadership, error, ran=ran, retry=retry)
+        work, item = self._recorded_as()
+        record_failure(self._caller, self._attached_loop, work, term.leadership, error, ran=ran, retry=retry, item=item)
 
     def _watch_hook(self, term: Term) -> None:
         if term.hook is not None and term.called < len(self.elected_hooks):
@@ -793,9 +821,12 @@ class Candidate:
     def _monitor_on_thread(self, term: Term, timeout: float) -> None:
         """Wait for the work on a dedicated thread, because the hook thread may hang and the loop must not block."""
         if not term.finished:
-            executor = self._attached_loop.executor(f"election {self.name} stopping")
-            executor.run(partial(self._wait_for_stop, term, timeout))
-            executor.close()
+            self._run_on_new_thread(partial(self._wait_for_stop, term, timeout))
+
+    def _run_on_new_thread(self, function: Callable[[], None]) -> None:
+        executor = self._attached_loop.executor(f"election {self.name} stopping")
+        executor.run(function)
+        executor.close()
 
     def _wait_for_stop(self, term: Term, timeout: float) -> None:
         if not self.wait_for(self._attached_loop, lambda: term.finished, timeout):
@@ -810,10 +841,40 @@ class Candidate:
         action = f', so on_stuck="abort" ends the process with status {_EXIT_STATUS}' if on_stuck == "abort" else ""
         self._log_stuck(term, f"is still running {self._stop_timeout:g} s after {event}{action}", loop.name)
         if on_stuck == "abort":
-            logs.flush(LOG_FLUSH_SECONDS)
-            os._exit(_EXIT_STATUS)
+            self._abort(term, event)
         elif callable(on_stuck):
             loop.dispatcher.run(lambda: _call_stuck(on_stuck, term.leadership))
+        self._list_as_stuck(term, event)
+
+    def _abort(self, term: Term, event: str) -> None:
+        loop = self._attached_loop
+        deadline = loop.clock() + LOG_FLUSH_SECONDS
+        try:
+            event += ", so the process aborted"
+            self._record_stuck(term, event, is_new=not term.is_listed_as_stuck, timeout=_ABORT_RECORD_SECONDS)
+        finally:
+            logs.flush(max(0.0, deadline - loop.clock()))
+            os._exit(_EXIT_STATUS)
+
+    def _list_as_stuck(self, term: Term, event: str) -> None:
+        """Keep the work in the list of problems until it stops. Never blocks."""
+        if term.elected and not term.is_listed_as_stuck:
+            term.is_listed_as_stuck = True
+            self._attached_loop.post(partial(self._keep_listed, term, event, is_new=True))
+
+    def _keep_listed(self, term: Term, event: str, *, is_new: bool) -> None:
+        if not term.finished and not term.inherited:
+            self._attached_loop.later(STUCK_REPEAT_SECONDS, partial(self._keep_listed, term, event, is_new=False))
+            self._run_on_new_thread(partial(self._record_stuck, term, event, is_new=is_new))
+
+    def _record_stuck(self, term: Term, event: str, *, is_new: bool, timeout: float = FOREVER) -> None:
+        loop = self._attached_loop
+        if loop.engine.failure is not None or loop.engine.own.leaving:
+            return  # a write would fail, or start the coordinator again
+        work, item = self._recorded_as()
+        text = f"The work did not stop within {self._stop_timeout:g} s after {event}"
+        stacks = self._stacks_of(term)
+        record_stuck(self._caller, loop, work, term.leadership, text, stacks, item=item, is_new=is_new, timeout=timeout)
 
 
 def check_may_work(leadership: Leadership) -> None:

@@ -149,7 +149,7 @@ class Leadership(Hold):
 
     def _explain_end(self) -> str:
         if self._reason == SUSPENDED:
-            return "its lease ran out, because the group did not acknowledge a renewal. Another candidate may lead now"
+            return f"{self._loss_message}. Another candidate may lead now"
         return super()._explain_end()
 
 
@@ -159,7 +159,10 @@ def may_work(leadership: Leadership) -> bool:
 
 
 def calls_of(leadership: Leadership) -> dict[object, int]:
-    """Return the thread id of each running `leader_only` call. A call adds itself before it checks `stopping`."""
+    """Return the thread id of each running `leader_only` call. The key of an async call is its coroutine.
+
+    A call adds itself before it checks `stopping`.
+    """
     return leadership._calls
 
 

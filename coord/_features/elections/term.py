@@ -39,6 +39,8 @@ class Term:
         self.is_transferred = False
         #: The `on_stuck` action has been taken.
         self.is_stuck = False
+        #: The work is being recorded as a failure until it stops.
+        self.is_listed_as_stuck = False
         #: Stops answering transfer requests.
         self.stop_answering: Callable[[], None] = lambda: None
         #: All work has stopped, and the lock is released or lost.

@@ -16,6 +16,7 @@ from functools import partial
 
 from coord._features.calls.caller import Caller, CallerVar, Jobs
 from coord._features.calls.losses import call_for, report_loss
+from coord._features.calls.transferred import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.key_history import KeyHistory
@@ -248,6 +249,7 @@ class JobInvocation:
                     if error is None:
                         self._keep_recording(None, (*_TRANSIENT, QuotaExceeded))
                         self._log_result(None)  # not earlier, because a run without a record has not completed
+                        warn_if_cut_short(self._caller, self.holds.losses, self._shown_name)
                     elif not self.is_cancelled:
                         self._log_result(error)
                         self._record_failure(error)

@@ -61,6 +61,8 @@ _LOSS_MESSAGES = {
     REVOKED: "an operator or the time_limit of its job revoked it",
     TTL: "its ttl ran out before the group acknowledged a renew() call",
 }
+#: Replaces the messages that blame the group, if this process has stopped renewing.
+_UNHEALTHY = "the health check failed or session.beat() was missed, so its session was not renewed"
 _OVERDUE = "its lease was invalid for half of the lock-delay, so its work had to stop"
 #: The maximum duration of a TTL timer, in seconds. Timers cannot be cancelled, and keep a released hold in memory.
 _TIMER_SECONDS = 5.0
@@ -403,12 +405,19 @@ class Hold:
     def _on_overdue(self) -> None:
         if self._ended:
             return
-        if self._stopping.has_event:
+        if self._stopping.has_event or self._lost.has_event or self._callbacks:
+            if not self._stopping.has_event:
+                advice = "Check hold.stopping, because hold.lost and on_lost() can report the loss too late."
+            elif self._is_unhealthy():
+                advice = "The health check failed, or session.beat() was missed."
+            else:
+                advice = "To tolerate longer outages, raise lock_delay or session_ttl."
             _log.warning(
                 "%s: the work under lock %s must stop, because its lease has run out and another process may soon "
-                "have the lock. To tolerate longer outages, raise lock_delay or session_ttl.",
+                "have the lock. %s",
                 self._loop.name,
                 self._shown_name,
+                advice,
                 lock=self.name,
             )
         self._stopping.set()
@@ -427,6 +436,8 @@ class Hold:
             return
         self._reason = reason
         self._lost_at = next_moment()
+        if not message and reason in ("expired", "suspended", LAPSED) and self._is_unhealthy():
+            message = _UNHEALTHY
         self._loss_message = message or _LOSS_MESSAGES.get(reason, reason)
         if not self._mark_ended(LOST):
             return
@@ -435,6 +446,10 @@ class Hold:
         log("%s: lost %s: %s", *arguments, lock=self.name, token=self._request.token, reason=reason)
         self._signal_loss()
         self._call_back()
+
+    def _is_unhealthy(self) -> bool:
+        lease = self._request.lease
+        return lease is not None and self._loop.engine.own.withholds_renewals(lease, self._loop.clock())
 
     def _call_back(self) -> None:
         with suppress(IndexError):
@@ -482,6 +497,8 @@ class Hold:
             return "it was never granted, or was withdrawn"
         if self._loop.clock() >= self._request.until:
             return f"{_LOSS_MESSAGES[TTL]}. Another process may hold it"
+        if self._is_unhealthy():
+            return f"{_UNHEALTHY}. Another process may hold it"
         return "its lease has run out, because the group did not acknowledge a renewal. Another process may hold it"
 
 

@@ -14,6 +14,7 @@ from weakref import WeakMethod
 
 from coord._client.loop import Loop
 from coord._platform import forks, variables
+from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._process import delayed, frameworks, uwsgi
 from coord._process.who_serves import Decision, Evidence, Facts, decide
@@ -26,6 +27,8 @@ _log = Log("coord.host")
 UNSERVED_SECONDS = 15.0
 #: The same for the child of a task runner, whose parent is already running and so needs no time to start.
 _CHILD_SECONDS = 3.0
+#: Seconds for which a plugin's wait for the application's startup explains unserved work. An import may never end.
+_STARTUP_SECONDS = 600.0
 #: Seconds between two checks while all work has a server, and while some has none.
 _CHECK_SECONDS, _WAKE_SECONDS = 5.0, 1.0
 _UNSERVED = (
@@ -68,6 +71,8 @@ class Serving:
         self._requests: set[tuple[int, Evidence]] = set()
         #: Why a plugin keeps this process from serving for now.
         self._suspended = ""
+        #: By process id, until when a plugin's wait for the application's startup counts as loading.
+        self._startup_deadlines: dict[int, float] = {}
         self.test_kit: KitMode | None = None
         #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
         self.ask_group: Callable[[], list[str]] | None = None
@@ -119,10 +124,23 @@ class Serving:
         except ConfigurationError:  # it was changed after the constructor, and this may be the loop's thread
             return None
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether a server is still starting the application, which may include a long migration."""
+        return frameworks.is_loading() or clock() < self._startup_deadlines.get(os.getpid(), -math.inf)
+
+    def begin_startup(self) -> None:
+        """Record that a plugin will start the work once the application has started."""
+        self._startup_deadlines[os.getpid()] = clock() + _STARTUP_SECONDS
+
+    def end_startup(self) -> None:
+        self._startup_deadlines.clear()
+
     def request(self, evidence: Evidence = Evidence.STARTED) -> None:
         """Tell this process to serve. A forked child does not inherit the request. Never blocks."""
         if evidence <= self.evidence:
             return
+        self.end_startup()
         self._requests.add((os.getpid(), evidence))
         is_start = self.explicit and evidence is Evidence.STARTED
         if is_start and self.wanted is not False and (master := frameworks.master()) is not None:
@@ -291,7 +309,7 @@ class Serving:
     def _is_starting(self, loop: Loop) -> bool:
         """Return whether the application's startup is still in progress, as in the wait for a migration's lock."""
         requests = loop.engine.requests
-        is_waiting = len(requests) > requests.held or frameworks.is_loading()
+        is_waiting = len(requests) > requests.held or self.is_loading
         return self.awaits_request and is_waiting and not self.unserved
 
     def _set_unserved(self, loop: Loop, unserved: list[Work]) -> None:

@@ -230,3 +230,49 @@ def test_an_ended_session_is_not_logged_as_an_outage(group, caplog):
     # On etcd, the worker learns at once that its session is gone, but not why.
     assert ("victim: an operator has ended its session" in caplog.text) == (group.deployment != "etcd")
     assert "victim: cannot use" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("group", "style"),
+    [*((store, "hook") for store in STORES), *(("embedded", style) for style in ("hook", "run", "leader_only"))],
+    indirect=["group"],
+)
+def test_a_stuck_task_is_listed_with_its_own_stack(group, style, caplog):
+    async def main():
+        started = asyncio.Event()
+        may_end = asyncio.Event()
+
+        async def drain_connections(leadership):
+            started.set()
+            try:
+                await may_end.wait()
+            finally:
+                await may_end.wait()
+
+        here = coord.aio.Coordinator(group.here)
+        election = here.election("job", stop_timeout=0.1)
+        tasks = []
+        if style == "hook":
+            election.on_elected(drain_connections)
+        election.volunteer()
+        await asyncio.to_thread(until, lambda: election.is_leader)
+        if style == "run":
+            tasks.append(asyncio.create_task(election.run(drain_connections)))
+        elif style == "leader_only":
+            tasks.append(asyncio.create_task(here.leader_only("job")(drain_connections)()))
+        try:
+            await asyncio.wait_for(started.wait(), MAX_WAIT)
+            await asyncio.to_thread(check)
+        finally:
+            may_end.set()
+            await election.close()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def check():
+        campaign(group.connect("other", registry=None))
+        await_candidates(group, 2)
+        until(lambda: "web has not stopped yet" in failure(group, 5, "--timeout", "0.5"))
+        until(lambda: "did not stop within 0.1 s after a transfer" in str(parsed("status", *group.flags)["problems"]))
+        until(lambda: "in drain_connections" in caplog.text)
+
+    asyncio.run(main())

@@ -11,14 +11,21 @@ import sys
 import pytest
 
 import coord
-from cli.harness import run
+from cli.harness import parsed, run
 from health.hosts import SECRET, Processes, get
+from support.node_group import STEADY
 from support.pages import blocks, read
 from support.ports import free_port
+from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 PAGE = read("daemon")
-(PROGRAM,) = blocks(PAGE)
+PROGRAM, HANDLER, ASYNC_PROGRAM = blocks(PAGE)
+PROGRAMS = {
+    "plain": PROGRAM,
+    "handler": PROGRAM.replace("election.run(", f"{HANDLER}\nelection.run("),
+    "asyncio": ASYNC_PROGRAM,
+}
 (UNIT,) = blocks(PAGE, "ini")
 (BALANCER,) = blocks(PAGE, "text")
 VARIABLES, ADD, TRANSFER = blocks(PAGE, "sh")
@@ -121,3 +128,42 @@ def test_the_log_and_the_doctor_warn_about_two_hosts(caplog):
     for phrase in "worse than one", "`coord node` as a witness", "PostgreSQL":
         assert phrase in caplog.text
         assert phrase in printed
+
+
+@pytest.fixture
+def machine():
+    """A machine whose member runs in the test's process, so that it outlives the daemons."""
+    with Processes() as processes, coord.open(data_dir=processes.directory, options=STEADY, registry=None) as here:
+        here.wait_ready(MAX_WAIT)
+        yield processes
+
+
+def start_daemon(machine, program):
+    return machine.start("-c", program, COORD_DATA_DIR=str(machine.directory))
+
+
+def participants(machine):
+    rows = parsed("election", "ls", "-d", str(machine.directory))
+    return sum(bool(row["leader"]) + len(row["candidates"]) for row in rows)
+
+
+@pytest.mark.parametrize("style", PROGRAMS)
+def test_sigterm_ends_the_standby_and_the_leader(machine, style):
+    daemons = []
+    for _ in range(2):
+        daemons.append(start_daemon(machine, PROGRAMS[style]))
+        until(lambda: participants(machine) == len(daemons))
+    for daemon in reversed(daemons):
+        daemon.send_signal(signal.SIGTERM)
+        assert daemon.wait(MAX_WAIT) == (143 if style == "plain" else 0)
+
+
+@pytest.mark.parametrize("style", ["plain", "asyncio"])
+def test_a_loop_that_returns_ends_the_program(machine, style):
+    assert start_daemon(machine, PROGRAMS[style].replace("print(", "return print(")).wait(MAX_WAIT) == 0
+
+
+@pytest.mark.parametrize("style", slow("plain", "asyncio"))
+def test_a_loop_that_hangs_is_aborted(machine, style):
+    program = PROGRAMS[style].replace("print(", "time.sleep(600); print(").replace("+ 30", "+ 0")
+    assert start_daemon(machine, program).wait(LONG_WAIT) == 70

@@ -9,8 +9,11 @@ import threading
 
 import pytest
 
+import coord
+from cli.harness import output
 from coord.testing import Group
-from support.waiting import MAX_WAIT
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
 
 FORK = """
 import os, coord
@@ -66,6 +69,38 @@ def test_on_stuck_abort_ends_the_process() -> None:
     )
     assert done.returncode == 70, done.stderr
     assert "threading.Event().wait()" in done.stderr or "in work" in done.stderr
+
+
+RECORDED_ABORT = """
+import sys, time, coord
+from coord._features import work_failures
+from coord._features.elections import candidate
+candidate._ABORT_RECORD_SECONDS = work_failures._WRITE_SECONDS = 30  # the machine may be loaded
+with coord.open(data_dir=sys.argv[1], registry=None) as here:
+    here.election("job", stop_timeout=0.1, on_stuck="abort", ttl=2).run(lambda leadership: time.sleep(60))
+"""
+
+
+def test_an_abort_is_the_last_failure_of_its_election(tmp_path) -> None:
+    with coord.open(data_dir=tmp_path, registry=None, options=STEADY) as here:
+        here.wait_ready(MAX_WAIT)
+        done = subprocess.run([sys.executable, "-c", RECORDED_ABORT, tmp_path], timeout=90, check=False)
+        assert done.returncode == 70
+        assert "so the process aborted" in " ".join(output("status", "-d", str(tmp_path)).split())
+
+
+def test_a_resignation_that_times_out_is_recorded() -> None:
+    started = threading.Event()
+    may_end = threading.Event()
+    with coord.Node(registry=None, options=STEADY) as node:
+        election = node.election("job", stop_timeout=0.1)
+        election.on_elected(lambda: started.set() or may_end.wait(MAX_WAIT))
+        election.volunteer()
+        assert started.wait(MAX_WAIT)
+        assert not election.resign()
+        record = until(lambda: node.config.get("coord/failures/election/job"))
+        may_end.set()
+    assert record["error"] == "The work did not stop within 0.1 s after the leader resigned"
 
 
 def test_jeopardy_is_reported_while_a_hook_works() -> None:

@@ -1,13 +1,16 @@
 """When `hold.stopping` is set, and what follows from it."""
 
 import threading
+from contextlib import suppress
 from unittest import mock
 
 import pytest
 
 import coord
 from api.holds import take
+from coord._platform import logs
 from coord.testing import Group
+from support.waiting import MAX_WAIT
 
 LEASE = coord.Options().lease
 
@@ -156,3 +159,28 @@ def test_an_application_can_replace_the_events(group):
     hold.lost = lost = threading.Event()
     group.lose_lock_now("a")
     group.wait_until(lambda: stopping.is_set() and lost.is_set())
+
+
+@pytest.mark.parametrize("watch", [lambda hold: hold.lost, lambda hold: hold.on_lost(str)], ids=["event", "callback"])
+def test_a_holder_that_only_watches_for_the_loss_is_warned_in_time(group, caplog, watch):
+    node, _ = group.followers()
+    watch(take(node))
+    isolate(group, node)
+    group.run(LEASE + 6)
+    logs.flush(MAX_WAIT)
+    assert "Check hold.stopping" in caplog.text
+
+
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_a_loss_names_a_missed_heartbeat_only_if_that_is_its_cause(group, caplog, is_partitioned):
+    node, _ = group.followers()
+    with suppress(coord.LeadershipLost), node.election("job").lead() as leadership:
+        node.session.beat(8)
+        if is_partitioned:
+            isolate(group, node)
+        group.run(25)
+    logs.flush(MAX_WAIT)
+    cause = "its lease ran out, because the group" if is_partitioned else "the health check failed"
+    with pytest.raises(coord.LeadershipLost, match=cause):
+        leadership.check()
+    assert f"lost leadership 'job': {cause}" in caplog.text

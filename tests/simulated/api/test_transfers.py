@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import random
 import signal
 from functools import partial
@@ -156,3 +157,17 @@ def test_an_abort_that_may_come_too_late_names_a_safe_timeout(caplog, options, a
     node.election(str(options), on_stuck="abort", **options)
     logs.flush(MAX_WAIT)
     assert caplog.text.partition("Pass ")[2].strip() == advice
+
+
+@pytest.mark.parametrize("checks", [True, False])
+def test_a_job_that_returns_at_a_transfer_gets_a_warning(race, caplog, checks):
+    (leadership,) = race.working
+
+    @race.group["a"].once("export", key="1")
+    def export():
+        contextvars.Context().run(race.transfer, "b", "c")
+        return checks and leadership.stopping.is_set()
+
+    assert export.run().outcome == "ran"
+    logs.flush(MAX_WAIT)
+    assert ("job 'export' may have returned early, because election 'job'" in caplog.text) == checks

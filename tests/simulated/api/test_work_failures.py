@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from contextlib import suppress
 
 import pytest
 
@@ -14,6 +15,7 @@ from coord._records.work_failure import FAILURES
 from coord._reporting.facts import facts_in
 from coord._reporting.failure_rows import read_failures, with_failures
 from coord.testing import Group
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture
@@ -157,7 +159,7 @@ def test_items_that_fail_together_share_their_writes(group):
 
 
 def test_a_refused_record_is_logged_once_and_the_hook_is_retried(group, monkeypatch, caplog):
-    def refuse(*arguments):
+    def refuse(*arguments, **keywords):
         raise coord.QuotaExceeded("the map is full")
 
     monkeypatch.setattr(work_failures, "_write", refuse)
@@ -195,3 +197,35 @@ def test_sys_exit_is_a_failure_only_before_stopping_is_set(group, kind, is_stopp
     (group["a"].on_leader if kind == "election" else group["a"].shards("mail", count=1).on_assigned)(work)
     group.run(30)
     assert calls and bool(rows(group["a"])) != is_stopping
+
+
+def test_work_that_outlives_its_leadership_is_one_failure_and_a_problem_until_it_stops(group):
+    node, other = group.followers()
+    with suppress(coord.LeadershipLost), node.election("job", stop_timeout=1).lead():
+        other.election("job").volunteer()
+        group.partition([node.name], [name for name in group.names if name != node.name])
+        group.run(30)
+        group.heal()
+        group.run(20)
+        for _ in range(100):
+            group.run(1)
+            assert [(row["failing"], row["failures"]) for row in rows(other)] == [(True, 1)]
+    group.run(16)
+    assert states(other) == [False]
+
+
+@pytest.mark.parametrize(("on_revoked", "warnings"), [(False, 1), (True, 0)])
+def test_a_loop_that_returns_early_is_logged_once(group, caplog, monkeypatch, on_revoked, warnings):
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0)
+    group["a"].on_leader(lambda: None)
+    election = group["a"].election("mailer", on_stuck="abort", stop_timeout=5)
+    election.on_elected(lambda: None)
+    if on_revoked:
+        election.on_revoked(lambda: None)
+    for _ in range(2):
+        election.volunteer()
+        group.run(10)
+        assert election.is_leader
+        election.resign()
+    logs.flush(MAX_WAIT)
+    assert caplog.text.count("returned before") == caplog.text.count("'mailer' returned before") == warnings

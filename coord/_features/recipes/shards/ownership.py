@@ -17,7 +17,6 @@ from coord._features.elections.term import Term
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import request_of
 from coord._features.work import WorkCall
-from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord._records.names import shard_lock
@@ -191,7 +190,7 @@ class ItemCandidate(WorkerCandidate):
             ran = loop.clock() - started
             delay = _delay_after(ran, delay)
             if not is_clean_exit(error, shard):
-                record_failure(self._caller, loop, work, shard, error, ran=ran, retry=delay, item=str(self._item))
+                self._record_failure(term, error, ran=ran, retry=delay)
         else:
             delay = _delay_after(loop.clock() - started, delay)
         finally:
@@ -211,6 +210,10 @@ class ItemCandidate(WorkerCandidate):
         if not term.finished and not term.expired:
             what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
             self._log_stuck(term, what, self._attached_loop.name)
+            self._list_as_stuck(term, "the item was due to move")
+
+    def _recorded_as(self) -> tuple[Work, str]:
+        return Work("shard", self._worker.settings.name), str(self._item)
 
 
 def _delay_after(ran: float, delay: float) -> float:

@@ -114,3 +114,16 @@ def test_jeopardy_is_reported_while_a_hook_works() -> None:
         group.partition(["a"])
         assert warned.wait(MAX_WAIT), "the hooks' thread was busy"
         may_end.set()
+
+
+def test_a_stuck_shard_is_recorded_for_its_set() -> None:
+    started = threading.Event()
+    may_end = threading.Event()
+    with Group(members=1) as group:
+        shards = group["a"].shards("mail", count=1, stop_timeout=0.1)
+        shards.on_assigned(lambda shard: started.set() or may_end.wait(MAX_WAIT))
+        assert started.wait(MAX_WAIT)
+        group.lose_lock_now("a")
+        record = until(lambda: group["a"].config.get("coord/failures/shard/mail"))
+        may_end.set()
+    assert record["item"] == "0"

@@ -49,6 +49,8 @@ def test_a_test_that_imports_the_wsgi_module_does_not_serve(here, caplog):
 
 
 def test_the_work_starts_after_the_rest_of_the_module(here, outside_pytest, directory, monkeypatch, caplog):
+    # An import that outlasts this limit may never end, so its work is reported.
+    monkeypatch.setattr("coord._process.coordinators.serving._STARTUP_SECONDS", 0.1)
     (directory / "late_migration.py").write_text("import sys\nsys.load_application()\n")
     monkeypatch.syspath_prepend(directory)
     ran = declare(here)

@@ -17,6 +17,7 @@ from typing import Any
 
 from coord._consensus.machine.commands import WINDOW, kind_of
 from coord._consensus.raft.batch import encode_entry
+from coord._consensus.raft.send_window import BULK_BYTES, SendWindow
 from coord._platform.clock import clock
 from coord._platform.threads import Waiter
 from coord.errors import CoordError, OutcomeUnknown, QuotaExceeded
@@ -291,6 +292,10 @@ def _sequence(proposal: Proposal) -> int:
     return proposal.sequence
 
 
+#: Bulk data and its acknowledgement can each wait for a full window, and an early retry would only add to the queue.
+_BULK_RETRIES_SKIPPED = 5
+
+
 class Outbox:
     """The proposals that the current leader has not accepted yet. Only the loop thread uses this class.
 
@@ -299,7 +304,11 @@ class Outbox:
     the reported count decreases, the leader has lost entries, so all unanswered entries are resent in a new stream.
     """
 
-    def __init__(self, mint_stream: Callable[[], int], retry_after: float, max_bytes: int) -> None:
+    def __init__(
+        self, mint_stream: Callable[[], int], retry_after: float, max_bytes: int, window: SendWindow | None = None
+    ) -> None:
+        #: Limits the bytes in flight, if the entries cross a network.
+        self.window = window
         self._mint_stream = mint_stream
         self._retry_after = retry_after
         self._max_bytes = max_bytes
@@ -310,8 +319,9 @@ class Outbox:
         #: Entries sent in this stream but not yet accepted. `_taken` is the number of the first entry.
         self._sent: deque[bytes] = deque()
         self._taken = 0
-        #: The number of entries in `_sent` that are in flight.
+        #: The number of entries in `_sent` that are in flight, and their size.
         self._in_flight = 0
+        self._bytes_in_flight = 0
         #: When to send `_sent` again. Only the leader's progress postpones this. New entries must not: the leader
         #: rejects everything after a gap, so steady writes would prevent the retry forever.
         self._retry_at = float("inf")
@@ -340,38 +350,55 @@ class Outbox:
         self._waiting = deque([*first, *proposals])
         self._stream = self._mint_stream()
         self._sent.clear()
-        self._taken = self._in_flight = 0
+        self._taken = 0
+        self._in_flight = 0
+        self._bytes_in_flight = 0
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
         """Pass all queued entries to the local Raft core. This is used when this member is the leader. If the core
         rejects the entries, they stay queued."""
         assert not self._sent
-        entries = self._take(len(self._waiting))
+        entries = self._take()
         if entries and not propose(entries):
             self._waiting.extendleft(reversed(entries))
 
     def remote(self, now: float) -> tuple[int, int, list[bytes]] | None:
         """Return (stream, first entry number, entries) to send to the leader now, or None."""
-        if now >= self._retry_at:
+        if now >= self.deadline():
             self._in_flight = 0
+            self._bytes_in_flight = 0
         if not self._waiting and self._in_flight == len(self._sent):
             return None
-        self._sent.extend(self._take(WINDOW - len(self._sent)))
+        number = self._taken + self._in_flight
         fresh: list[bytes] = []
         size = 0
-        for entry in islice(self._sent, self._in_flight, None):
-            size += len(entry)
-            if fresh and size > self._max_bytes:
+        while (entry := self._peek()) is not None:
+            is_admitted = self.window is None or self.window.admits(len(entry), self._bytes_in_flight, now)
+            if not is_admitted or (fresh and size + len(entry) > self._max_bytes):
                 break
+            # An entry stays in `_waiting` for as long as possible, because its caller can withdraw it from there.
+            if self._in_flight == len(self._sent):
+                item = self._waiting.popleft()
+                if isinstance(item, Proposal) and not item.may_be_sent():
+                    continue
+                self._sent.append(entry)
+            if not self._in_flight:
+                self._retry_at = now + self._retry_after
             fresh.append(entry)
-        if not fresh:
+            size += len(entry)
+            self._in_flight += 1
+            self._bytes_in_flight += len(entry)
+        return (self._stream, number, fresh) if fresh else None
+
+    def _peek(self) -> bytes | None:
+        """Return the next entry that is not in flight, or None if there is none or too many are."""
+        if self._in_flight < len(self._sent):
+            return self._sent[self._in_flight]
+        if not self._waiting or len(self._sent) >= WINDOW:
             return None
-        if not self._in_flight:
-            self._retry_at = now + self._retry_after
-        number = self._taken + self._in_flight
-        self._in_flight += len(fresh)
-        return self._stream, number, fresh
+        item = self._waiting[0]
+        return item if isinstance(item, bytes) else item.entry
 
     def taken(self, stream: int, expected: int, now: float) -> bool:
         """Record that the leader has all entries of `stream` numbered below `expected`.
@@ -382,26 +409,32 @@ class Outbox:
             return True
         if expected < self._taken:
             return False
+        size = 0
         while self._sent and self._taken < expected:
-            self._sent.popleft()
+            size += len(self._sent.popleft())
             self._taken += 1
             self._in_flight = max(0, self._in_flight - 1)
             self._retry_at = now + self._retry_after
+        self._bytes_in_flight = max(0, self._bytes_in_flight - size)
+        if size and self.window is not None:
+            self.window.acknowledge(size, now)
         if not self._sent:
             self._retry_at = float("inf")
         return True
 
     def deadline(self) -> float:
-        return self._retry_at
+        """Return when the entries in flight count as lost."""
+        is_bulk = self.window is not None and self._bytes_in_flight >= BULK_BYTES
+        return self._retry_at + _BULK_RETRIES_SKIPPED * self._retry_after if is_bulk else self._retry_at
 
-    def _take(self, most: int) -> list[bytes]:
-        """Dequeue up to `most` entries for sending, skipping abandoned proposals.
+    def _take(self) -> list[bytes]:
+        """Dequeue all entries for sending, skipping abandoned proposals.
 
         A dequeued entry may take effect, so its caller can no longer withdraw it.
         """
         taken: list[bytes] = []
         waiting = self._waiting
-        while waiting and len(taken) < most:
+        while waiting:
             item = waiting.popleft()
             if isinstance(item, bytes):
                 taken.append(item)

@@ -92,7 +92,7 @@ class Assessments:
         self._received_serial = 0
         self._serial = 0
         self._subscriptions: dict[str, _Subscription] = {}
-        #: The end of the leader's log at `_marked_at`, and at the mark before that.
+        #: The last entry that the members needed at `_marked_at`, and at the mark before that.
         self._marked_index = 0
         self._overdue_index = 0
         self._marked_at = -math.inf
@@ -123,7 +123,8 @@ class Assessments:
             return
         if replica.now >= self._marked_at + max(_LAG_SECONDS, 2 * replica.options.election_timeout[1]):
             self._overdue_index = self._marked_index
-            self._marked_index = replica.core.log.last_index
+            # On slow links, a group that keeps committing can have a long queue. That is not a member's fault.
+            self._marked_index = min(replica.core.log.last_index, replica.core.commit + 1)
             self._marked_at = replica.now
         self._report_changes()
 

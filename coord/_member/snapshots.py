@@ -279,11 +279,11 @@ class Snapshots:
         machine = self._machine
         return SnapshotMeta(last, term, machine.time, membership, index, 0, b"", machine.state_hash)
 
-    def read(self, index: int, offset: int) -> bytes:
+    def read(self, index: int, offset: int, size_max: int) -> bytes:
         """Return a chunk of a stored snapshot for a member that is pulling it, or b"" if the snapshot is
         unavailable."""
         try:
-            return self._storage.read_snapshot(index, offset, self._chunk_bytes)
+            return self._storage.read_snapshot(index, offset, min(size_max, self._chunk_bytes))
         except OSError as error:
             _log.warning("%s: snapshot %d cannot be read: %s", self._name, index, error)
             return b""

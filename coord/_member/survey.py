@@ -30,7 +30,7 @@ from coord._consensus.wire.peer_messages import (
 from coord._member.assessments import Assessments
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
-from coord._reporting.group_facts import RESTART_SECONDS, SurveyFacts
+from coord._reporting.group_facts import RESTART_SECONDS, Backlog, SurveyFacts
 from coord.transports.base import DOWN, UP, PeerEvent
 
 #: Seconds between two rounds in a healthy group, for each other member. This keeps the survey's share of the messages
@@ -110,16 +110,7 @@ class Survey:
 
     def on_request(self, sender: Identity, request: Keepalive) -> None:
         replica = self._replica
-        report = SurveyReport(
-            term=SURVEY_TERM,
-            number=request.number,
-            process=self._process,
-            wall_time=round(self._wall_clock()),
-            is_takeover=self.is_takeover,
-            serves_writes=self._serves_writes(),
-            has_disk_fault=replica.has_disk_fault,
-            peers=self._own_rows()[:_ROWS_MAX],
-        )
+        report = self._own_report(request.number)
         replica.counters.frames_sent += 1
         frame = encode(replica.identity, sender.name, report, recipient_incarnation=sender.incarnation)
         replica.reply(replica.route, frame)
@@ -149,7 +140,9 @@ class Survey:
         core = self._replica.core
         answers = self._answers.copy()
         recent = self.recent_reports()
+        own = self._own_report(0)
         facts = SurveyFacts(
+            backlogs=_backlogs({core.name: own, **recent}),
             fallbacks=sorted(name for name in recent if recent[name].serves_writes and self.has_workers),
             disk_faults=sorted(name for name in recent if recent[name].has_disk_fault),
             unanswered={name: now - at for name, at in self._first_asked_at.copy().items() if name not in answers},
@@ -159,15 +152,15 @@ class Survey:
             restarts={},
             is_duplicate=False,
         )
-        self._add_rows(facts, core.name, self._own_rows(), now)
+        self._add_rows(facts, core.name, own, now)
         for name, answer in answers.items():
-            self._add_rows(facts, name, starmap(PeerRow, answer.report.peers), answer.asked_at)
+            self._add_rows(facts, name, answer.report, answer.asked_at)
         return facts
 
-    def _add_rows(self, facts: SurveyFacts, observer: str, rows: Iterable[PeerRow], made_after: float) -> None:
+    def _add_rows(self, facts: SurveyFacts, observer: str, report: SurveyReport, made_after: float) -> None:
         core = self._replica.core
         names = {incarnation: name for name, incarnation in core.membership.pinned.items()}
-        for row in rows:
+        for row in starmap(PeerRow, report.peers):
             if (name := names.get(row.incarnation)) is None:
                 continue
             if row.is_cut:
@@ -179,6 +172,23 @@ class Survey:
                 facts["reached"].setdefault(observer, {})[name] = self._replica.now - answered_after
                 if row.incarnation == core.incarnation and row.process != self._process:
                     facts["is_duplicate"] |= answered_after > self._started_at
+
+    def _own_report(self, number: int) -> SurveyReport:
+        replica = self._replica
+        pull = replica.core.pull
+        return SurveyReport(
+            term=SURVEY_TERM,
+            number=number,
+            process=self._process,
+            wall_time=round(self._wall_clock()),
+            is_takeover=self.is_takeover,
+            serves_writes=self._serves_writes(),
+            has_disk_fault=replica.has_disk_fault,
+            last_index=replica.core.log.last_index,
+            snapshot_held=pull.held if pull else 0,
+            snapshot_size=pull.meta.size if pull else 0,
+            peers=self._own_rows()[:_ROWS_MAX],
+        )
 
     def _own_rows(self) -> list[PeerRow]:
         now = self._replica.now
@@ -235,3 +245,12 @@ class Survey:
     def _forget_connection(self, name: str) -> None:
         self._answers.pop(name, None)
         self._first_asked_at.pop(name, None)
+
+
+def _backlogs(reports: dict[str, SurveyReport]) -> dict[str, Backlog]:
+    newest = max(report.last_index for report in reports.values())
+    return {
+        name: Backlog(entries=newest - one.last_index, snapshot_held=one.snapshot_held, snapshot_size=one.snapshot_size)
+        for name, one in reports.items()
+        if one.last_index < newest
+    }

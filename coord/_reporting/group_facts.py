@@ -19,11 +19,22 @@ class LeaderFacts(TypedDict):
     answered: dict[str, float]
 
 
+class Backlog(TypedDict):
+    """The data that a member has yet to receive."""
+
+    entries: int
+    #: The bytes received of the snapshot that it is pulling, and its size. Both are 0 if there is none.
+    snapshot_held: int
+    snapshot_size: int
+
+
 class SurveyFacts(TypedDict):
     """The members' knowledge of each other. See `coord._member.survey`."""
 
     #: The other members through which this host's workers can write. It is filled while a member is unhealthy.
     fallbacks: list[str]
+    #: By member, for those whose log was shorter than another's in the last few seconds.
+    backlogs: dict[str, Backlog]
     #: The other members that report a full or stalled disk.
     disk_faults: list[str]
     #: By connected member: for how many seconds it has ignored the survey, as those of 0.6.0 and earlier do.

@@ -143,8 +143,19 @@ def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
     kind, _, remedy = _FAULTS.get(condition, _FAULTS[SILENT])
     if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
         remedy = "The group replaces it automatically. Check that enough replicas are running."
-    severity = NOTICE if condition == BEHIND else WARNING
-    return Problem(kind, Subject("member", name), _fault(name, condition), remedy.format(name=name), severity)
+    problem = Problem(kind, Subject("member", name), _fault(name, condition), remedy.format(name=name))
+    if condition == BEHIND:
+        return problem._replace(text=f"{problem.text} {_progress_of(name, facts)}".strip(), severity=NOTICE)
+    return problem
+
+
+def _progress_of(name: str, facts: GroupFacts) -> str:
+    backlog = facts["survey"]["backlogs"].get(name) if "survey" in facts else None
+    if backlog is None:
+        return ""
+    if size := backlog["snapshot_size"]:
+        return f"It has received {backlog['snapshot_held'] / size:.0%} of a snapshot of {size / 1e6:.1f} MB."
+    return f"It has about {backlog['entries']} left to receive."
 
 
 def _without_leader(group: str, facts: GroupFacts) -> Problem:

@@ -55,6 +55,12 @@ class Network:
         self.conditions = conditions
         self.calm = False
         self.sent = self.lost = self.duplicated = self.damaged = self.clogs = 0
+        #: By machine: the bytes per second that it can send, and also receive. Other machines have no limit.
+        self.bandwidth: dict[str, float] = {}
+        self.bytes_sent: Counter[Link] = Counter()
+        #: By machine: when the frames that are queued at its interface will have been sent, and received.
+        self._sending_until: dict[str, float] = {}
+        self._receiving_until: dict[str, float] = {}
         self._seed = seed
         self._timeline = timeline
         self._deliver = deliver
@@ -85,7 +91,8 @@ class Network:
         if link in self._cut:
             self._hold(link, frame)
             return
-        arrival = timeline.now + conditions.delay * (1 + jitter / 4)
+        self.bytes_sent[link] += len(frame)
+        arrival = self._transmit(link, len(frame)) + conditions.delay * (1 + jitter / 4)
         if not self.calm:
             if loss < conditions.loss:
                 self.lost += 1
@@ -105,6 +112,18 @@ class Network:
             self.duplicated += 1
             arrival += (conditions.delay + conditions.jitter) * 5 * second
             timeline.at(arrival, self._arrive, link, frame, self._resets[link])
+
+    def _transmit(self, link: Link, size: int) -> float:
+        """Queue `size` bytes at both ends of the link, and return when the slower end has passed them on."""
+        now = self._timeline.now
+        if not self.bandwidth:
+            return now
+        ends = [now]
+        for machine, busy_until in zip(link, (self._sending_until, self._receiving_until), strict=True):
+            if machine in self.bandwidth:
+                busy_until[machine] = max(now, busy_until.get(machine, now)) + size / self.bandwidth[machine]
+                ends.append(busy_until[machine])
+        return max(ends)
 
     def _arrive(self, link: Link, frame: bytes, resets: int) -> None:
         if resets != self._resets[link]:
@@ -151,7 +170,7 @@ class Network:
 
     @property
     def slowest(self) -> float:
-        """The maximum time that a frame can be in flight."""
+        """The maximum time that a frame can be in flight, if no bandwidth is limited."""
         conditions = self.conditions
         second = 5 * (conditions.delay + conditions.jitter) if conditions.duplicate else 0.0
         late = conditions.late_by if conditions.late else 0.0

@@ -160,7 +160,14 @@ class Core(RaftState):
     def forget_member(self, name: str) -> None:
         """Discard the state kept for member `name`, whose removal has committed."""
         self.gone.discard(name)
-        for records in (self.seen, self.provisional_senders, self.max_versions, self.refusing):
+        for records in (
+            self.seen,
+            self.provisional_senders,
+            self.max_versions,
+            self.refusing,
+            self.windows,
+            self.served,
+        ):
             records.pop(name, None)
         if self.leading is not None and name not in self.leading.progress:
             for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):

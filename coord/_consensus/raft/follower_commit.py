@@ -66,6 +66,8 @@ def _all_voters_keep_up(core: RaftState, leading: LeaderState) -> bool:
         progress = leading.progress.get(name)
         if progress is None or progress.state != REPLICATE or progress.disk_slow or progress.contact < since:
             return False
+        if progress.is_throttled:
+            return False
         if not progress.may_send(core.settings.max_inflight_messages, core.settings.max_inflight_bytes):
             return False
     return True

@@ -6,7 +6,7 @@ import math
 from dataclasses import replace
 
 from coord._consensus.raft import leadership_transfer, membership_changes, snapshot_transfer
-from coord._consensus.raft.batch import NOOP, encode_entry
+from coord._consensus.raft.batch import NOOP, Batch, encode_entry
 from coord._consensus.raft.commit_notices import Notices
 from coord._consensus.raft.leader_state import LeaderState
 from coord._consensus.raft.membership import MemberRecord, Membership
@@ -26,6 +26,7 @@ from coord._consensus.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
 from coord._consensus.raft.quorum import held_by_all
 from coord._consensus.raft.read_index import Reader
 from coord._consensus.raft.roles import LEADER
+from coord._consensus.raft.send_window import BULK_BYTES
 from coord._consensus.raft.state import RaftState
 
 #: Number of proposal streams tracked for each member.
@@ -156,7 +157,9 @@ def _replicate(
         if term is None:
             snapshot_transfer.offer(core, leading, name, progress)
             return
-        batches = log.from_index(progress.next, settings.max_append_bytes) if previous < log.last_index else []
+        batches = _next_batches(core, name, progress) if previous < log.last_index else []
+        if progress.is_throttled:
+            return
         last = batches[-1].last if batches else previous
         message = built.get((previous, last))
         if message is None:
@@ -171,6 +174,19 @@ def _replicate(
             return
 
 
+def _next_batches(core: RaftState, name: str, progress: Progress) -> list[Batch]:
+    """Return the batches for the follower's next append, and set `is_throttled` if they must wait."""
+    limit = core.settings.max_append_bytes
+    if progress.state == PROBE:
+        # A probe may be rejected or repeated, so it carries no bulk data.
+        batches = core.log.from_index(progress.next, min(limit, BULK_BYTES))
+        return batches if len(batches[0].data) <= BULK_BYTES else []
+    window = core.windows[name]
+    batches = core.log.from_index(progress.next, min(limit, window.room(progress.inflight_bytes, core.now)))
+    progress.is_throttled = not window.admits(len(batches[0].data), progress.inflight_bytes, core.now)
+    return batches
+
+
 def on_append_response(core: RaftState, sender: str, message: AppendResponse) -> None:
     leading = _leading_in(core, sender, message.term)
     if leading is None or (progress := leading.progress.get(sender)) is None:
@@ -180,7 +196,9 @@ def on_append_response(core: RaftState, sender: str, message: AppendResponse) ->
     if not message.success:
         _refused(core, leading, sender, progress, message)
     elif _ends_a_batch(core, message.index):
+        in_flight = progress.inflight_bytes
         if progress.acked(message.index):
+            core.windows[sender].acknowledge(in_flight - progress.inflight_bytes, core.now)
             if message.index > core.commit:
                 advance_commit(core, leading)
             leadership_transfer.proceed(core)
@@ -240,7 +258,8 @@ def on_propose(core: RaftState, sender: str, message: Propose) -> None:
     """Append a member's forwarded entries in order and without gaps, even if messages were lost or duplicated.
 
     No caller waits for the response, which only stops the sender from retrying after several heartbeats. So unless
-    something went wrong, one response with the next heartbeat covers all messages until then.
+    something went wrong or the sender's window may be full, one response with the next heartbeat covers all
+    messages until then.
     """
     leading = core.leading
     if leading is None or message.term != core.term:
@@ -263,7 +282,9 @@ def on_propose(core: RaftState, sender: str, message: Propose) -> None:
     if len(streams) > _STREAMS_KEPT:
         del streams[next(iter(streams))]
     in_order = message.number == before < expected
-    if in_order and before // _ENTRIES_PER_RESPONSE == expected // _ENTRIES_PER_RESPONSE:
+    size = leading.proposed_bytes.pop(sender, 0) + sum(map(len, message.entries))
+    if in_order and size < BULK_BYTES and before // _ENTRIES_PER_RESPONSE == expected // _ENTRIES_PER_RESPONSE:
+        leading.proposed_bytes[sender] = size
         leading.unacknowledged[sender, message.stream] = expected
     else:
         leading.unacknowledged.pop((sender, message.stream), None)
@@ -286,6 +307,7 @@ def _acknowledge_proposals(core: RaftState, leading: LeaderState) -> None:
     for (name, stream), expected in leading.unacknowledged.items():
         core.send(name, ProposeResponse(core.term, stream, expected, core.accepting))
     leading.unacknowledged.clear()
+    leading.proposed_bytes.clear()
 
 
 def add_read(core: RaftState, leading: LeaderState, reader: Reader) -> None:

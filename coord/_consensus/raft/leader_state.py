@@ -34,6 +34,8 @@ class LeaderState:
     proposed: dict[str, dict[int, int]] = field(default_factory=dict)
     #: The expected entry numbers to report in a `ProposeResponse` with the next heartbeat, by (member, stream).
     unacknowledged: dict[tuple[str, int], int] = field(default_factory=dict)
+    #: By member: the bytes that it has proposed since the last `ProposeResponse`.
+    proposed_bytes: dict[str, int] = field(default_factory=dict)
     #: The highest log index sent in a `LeaderPersisted`. A follower may have committed up to here.
     announced: int = 0
 

@@ -99,8 +99,8 @@ class RaftLog:
         position = self._position(index)
         assert self._firsts[position] == index, f"index {index} is inside {self._batches[position]!r}"
         end, size = position, 0
-        for batch in self._batches[position:]:
-            size += len(batch.data)
+        while end < len(self._batches):
+            size += len(self._batches[end].data)
             if end > position and size > max_bytes:
                 break
             end += 1

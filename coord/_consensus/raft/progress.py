@@ -26,6 +26,7 @@ class Progress:
         "disk_slow",
         "inflight",
         "inflight_bytes",
+        "is_throttled",
         "leave_by",
         "match",
         "next",
@@ -60,6 +61,8 @@ class Progress:
         #: REPLICATE: (last index, bytes, newest round when it was sent) of each unanswered append, oldest first.
         self.inflight: deque[tuple[int, int, int]] = deque()
         self.inflight_bytes = 0
+        #: Whether entries are waiting for room in the follower's `SendWindow`.
+        self.is_throttled = False
         #: If the log ends at `deferred_to`, the unsent entries may wait until `deferred_until`. See `defer`.
         self.deferred_to = 0
         self.deferred_until = 0.0
@@ -162,5 +165,6 @@ class Progress:
         self.offered_at = now
 
     def _forget_inflight(self) -> None:
+        self.is_throttled = False
         self.inflight.clear()
         self.inflight_bytes = 0

@@ -4,7 +4,7 @@ member pulls it.
 The receiver controls the pace. It requests one chunk at a time, starting after the bytes that it has, so a lost chunk,
 a new leader or a restart costs only one retry. All members take snapshots at the same log indexes, and equal states
 produce identical bytes. So any member with the same snapshot can serve it, and the leader is the last resort. The
-driver reads and writes the files.
+sender adapts the chunks' size to the link, and the driver reads and writes the files.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from coord._consensus.raft.messages import (
     StoreSnapshot,
 )
 from coord._consensus.raft.progress import SNAPSHOT, Progress
+from coord._consensus.raft.send_window import BULK_BYTES
 from coord._consensus.raft.state import RaftState
 from coord._consensus.raft.transfers import Pull
 
@@ -71,9 +72,7 @@ def on_offer(core: RaftState, sender: str, message: SnapshotOffer) -> None:
         # A new leader offers a different snapshot. Try to resume the current one. If the leader lacks it, it offers its
         # own again.
         pull.term, pull.without = message.term, set()
-        pull.source, pull.requested_at, pull.awaiting_chunk = sender, core.now, True
-        pull.retry_at = core.now + 2 * core.settings.heartbeat
-        core.send(sender, SnapshotPull(core.term, pull.meta.index, pull.held))
+        _send_pull(core, pull, sender)
     elif pull is None or pull.meta != meta:
         core.pull = Pull(meta, 0, core.now, term=message.term)
         _query_stored_size(core, core.pull)
@@ -132,6 +131,8 @@ def on_chunk(core: RaftState, sender: str, message: SnapshotChunk) -> None:
         return
     pull.storing, pull.awaiting_chunk = True, False
     pull.suppliers.add(sender)
+    if sender == pull.source:
+        pull.chunk_bytes = len(message.data)
     core.command(StoreSnapshot(pull.meta, message.offset, message.data))
 
 
@@ -254,7 +255,13 @@ def _serve(core: RaftState, name: str, message: SnapshotPull) -> None:
         chunk_throttle.waiting[name] = message
         return
     chunk_throttle.chunks += 1
-    core.command(SendSnapshot(name, message.index, message.offset))
+    window = core.windows[name]
+    # A request acknowledges the previous chunk.
+    previous = core.served.get(name)
+    if previous is not None and previous.index == message.index and previous.offset < message.offset:
+        window.acknowledge(min(message.offset - previous.offset, previous.size_max), core.now)
+    core.served[name] = SendSnapshot(name, message.index, message.offset, window.room(0, core.now))
+    core.command(core.served[name])
 
 
 def _serve_waiting(core: RaftState) -> None:
@@ -305,6 +312,17 @@ def _request_chunk(core: RaftState) -> None:
     if pull.alone and pull.suppliers and source not in pull.suppliers:
         # The only source so far has stopped responding. Its bytes may not match another member's, so start again.
         pull.suppliers, pull.held = set(), 0
-    pull.retry_at = core.now + 2 * core.settings.heartbeat
-    pull.source, pull.requested_at, pull.awaiting_chunk = source, core.now, True
+    _send_pull(core, pull, source)
+
+
+def _send_pull(core: RaftState, pull: Pull, source: str) -> None:
+    if source != pull.source:
+        pull.chunk_bytes = 0
+    # An early retry would queue a second copy behind a large chunk. But a follower that has sent nothing may be down.
+    expected = pull.chunk_bytes or (pull.meta.size if source == core.leader else 0)
+    timeout = core.settings.election_timeout[1] if expected >= BULK_BYTES else 2 * core.settings.heartbeat
+    pull.retry_at = core.now + timeout
+    pull.source = source
+    pull.requested_at = core.now
+    pull.awaiting_chunk = True
     core.send(source, SnapshotPull(core.term, pull.meta.index, pull.held))

@@ -7,7 +7,9 @@ them.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, Batch, encode_entry, make_batch
@@ -29,6 +31,7 @@ from coord._consensus.raft.messages import (
     ReadFailed,
     RoleChange,
     Send,
+    SendSnapshot,
     SnapshotMeta,
 )
 from coord._consensus.raft.pending_writes import PendingWrites
@@ -36,6 +39,7 @@ from coord._consensus.raft.progress import Progress
 from coord._consensus.raft.quorum import held_by_all
 from coord._consensus.raft.read_index import ForwardedReads
 from coord._consensus.raft.roles import ALLOWED, CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
+from coord._consensus.raft.send_window import BATCH_BYTES, SendWindow
 from coord._consensus.raft.settings import RaftSettings
 from coord._consensus.raft.transfers import ChunkThrottle, Pull
 
@@ -111,6 +115,10 @@ class RaftState:
         self.pull: Pull | None = None
         #: Rate limit and queue for the snapshot chunks that this member serves.
         self.chunk_throttle = ChunkThrottle()
+        #: By member: the limit on the appends or snapshot chunks in flight to it.
+        self.windows: dict[str, SendWindow] = defaultdict(partial(SendWindow, settings.election_timeout[0]))
+        #: By member: the last snapshot chunk that this member has sent to it.
+        self.served: dict[str, SendSnapshot] = {}
 
         #: Commands for the driver.
         self._out: list[Command] = []
@@ -297,7 +305,9 @@ class RaftState:
         if not entries or not self.accepting:
             return 0
         first = self.log.last_index + 1
-        start, size, limit = 0, 0, self.settings.max_batch_bytes
+        start = 0
+        size = 0
+        limit = min(self.settings.max_batch_bytes, BATCH_BYTES)
         for position, entry in enumerate(entries):
             if size + len(entry) > limit and position > start:
                 self.append_entries(COMMANDS, entries[start:position])

@@ -32,6 +32,8 @@ class Pull:
     source: str = ""
     requested_at: float = float("-inf")
     awaiting_chunk: bool = False
+    #: The size of the last chunk from `source`, or 0 if it has sent none.
+    chunk_bytes: int = 0
     #: Members that do not have this snapshot, or do not answer.
     without: set[str] = field(default_factory=set)
     #: Members whose bytes did not match the offer.

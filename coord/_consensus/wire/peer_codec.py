@@ -364,7 +364,7 @@ _KINDS: dict[int, _PeerKind] = {
         _kind(110, Leave, "B", since=3),
         _kind(111, Referral, "", _MemberAddressTail(), since=5),
         _kind(112, HealthReport, "NNi", _ConditionsTail()),  # sent only on request, so it needs no version
-        _kind(113, SurveyReport, "NQq???", _RowsTail("<QQQB?")),  # likewise
+        _kind(113, SurveyReport, "NQq???NNN", _RowsTail("<QQQB?")),  # likewise
     )
 }
 _KIND_OF: dict[Callable[..., AnyMessage], _PeerKind] = {kind.build: kind for kind in _KINDS.values()}

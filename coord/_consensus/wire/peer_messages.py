@@ -325,6 +325,10 @@ class SurveyReport:
     #: Whether the member's clients can write.
     serves_writes: bool
     has_disk_fault: bool
+    last_index: int
+    #: The bytes received of the snapshot that the member is pulling, and its size. Both are 0 if there is none.
+    snapshot_held: int
+    snapshot_size: int
     #: Tuples with the fields of `PeerRow`.
     peers: Sequence[tuple[int, int, int, int, bool]]
 

@@ -150,7 +150,7 @@ SAMPLES: dict[str, AnyMessage] = {
     ),
     "referral": Referral(0, MemberAddress("c", "tcp://10.0.0.3:7400")),
     "health_report": HealthReport(3, 8, 2, -1, (MemberCondition("a", "healthy", 0), MemberCondition("b", "disk", 90))),
-    "survey_report": SurveyReport(0, 8, 77, 1_800_000_000, False, True, False, [(5, 120, 78, 3, True)]),
+    "survey_report": SurveyReport(0, 8, 77, 1_800_000_000, False, True, False, 9, 10, 50, [(5, 120, 78, 3, True)]),
 }
 
 
@@ -280,6 +280,9 @@ MESSAGES: st.SearchStrategy[AnyMessage] = st.one_of(
         st.booleans(),
         st.booleans(),
         st.booleans(),
+        number,
+        number,
+        number,
         st.lists(st.tuples(u64, number, u64, st.integers(0, 255), st.booleans()), max_size=4),
     ),
     st.builds(

@@ -176,12 +176,12 @@ KNOWN_FIELDS: dict[type, set[str]] = {
         *("leading", "election", "writes", "refusing", "forwarded", "clock_base", "led_since", "belonged"),
         *("chunk_throttle", "provisional_senders", "removed", "max_versions", "sender_incarnation", "paused_seconds"),
         *("verified", "answered_round", "pull", "leader_contact", "leader_persisted", "lone", "_out", "output_ready"),
-        *("_reported_role", "reason", "halted", "membership", "withdrawn"),
+        *("_reported_role", "reason", "halted", "membership", "withdrawn", "windows", "served"),
     },
     LeaderState: {
         *("term_start", "heartbeat_due", "progress", "notices", "rounds", "reads", "proposed", "lease_not_before"),
         *("lease_after_index", "transfer_state", "transfer_failure", "stall_handled", "woke_at", "requested_changes"),
-        *("removed_members", "awaited", "unacknowledged", "announced", "append_due"),
+        *("removed_members", "awaited", "unacknowledged", "announced", "append_due", "proposed_bytes"),
     },
     ElectionState: {
         *("due", "granted", "refused", "attempts", "vetoes", "needed", "fast_rounds", "peer_status", "expect"),
@@ -195,6 +195,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
             "deferred_to",
             "deferred_until",
             "disk_slow",
+            "is_throttled",
             "snapshot_index",
             "offered_at",
             "round_started_at",

@@ -97,7 +97,7 @@ EXACTLY_ONCE = [
     mutant(
         "a lost proposal is not resent",
         "pitfall 54, etcd #5214",
-        (Outbox, "remote", "if now >= self._retry_at:", "if False:"),
+        (Outbox, "remote", "if now >= self.deadline():", "if False:"),
         (Outbox, "deadline", "return self._retry_at", 'return float("inf")'),
         profile=narrow_windows,
     ),

@@ -1,0 +1,102 @@
+"""Bulk data on links with a limited bandwidth, with default options."""
+
+import random
+from contextlib import contextmanager
+
+import pytest
+
+import coord
+import coord.testing
+from api.surveyed import Surveyed
+from coord._reporting.member_problems import member_problems
+from coord.transports.base import UP
+from support.slow import slow
+
+LARGEST = 65_000
+#: Mbit/s, and the round trip in seconds.
+LINKS = [[1, 0.3], [4, 0.002], *slow([1, 0.002], [2, 0.1], [10, 0.3], [100, 0.3])]
+
+
+class Site(Surveyed):
+    def __init__(self, group):
+        super().__init__(group)
+        self.network = group._runtime.simulation.network
+        self.holds = [node.lock(node.name).acquire() for node in (group[self.leader], group[self.followers[0]])]
+        self.term = self.replica(self.leader).core.term
+        self._rng = random.Random(0)
+
+    def limit(self, names, link):
+        megabits, round_trip = link
+        self.group.delay = round_trip / 2
+        self.network.bandwidth = dict.fromkeys(names, megabits * 125_000)
+        self.network.bytes_sent.clear()
+
+    def write(self, name, count, size, keys=30):
+        config = self.group[name].config
+        return [config.put_async(f"key/{n % keys}", self._rng.randbytes(size), timeout=600) for n in range(count)]
+
+    def watch_until(self, condition, seconds):
+        """Check each second that the group is undisturbed. Return the problems that the leader has listed."""
+        texts = []
+        for _ in range(int(seconds)):
+            self.advance(1)
+            assert self.replica(self.leader).core.term == self.term
+            assert all(hold.held() for hold in self.holds)
+            problems = list(member_problems("g", self.facts(self.leader)))
+            assert {one.kind for one in problems} <= {"member behind"}, problems
+            texts += [one.text for one in problems]
+            if condition():
+                return texts
+        pytest.fail(f"not finished after {seconds:.0f} s of virtual time")
+
+
+@contextmanager
+def started(**settings):
+    with coord.testing.Group(virtual=True, **settings) as group:
+        yield Site(group)
+
+
+def seconds_for(size, link):
+    return 15 + 2.5 * size / (link[0] * 125_000)
+
+
+@pytest.mark.parametrize("link", LINKS, ids=str)
+@pytest.mark.parametrize(
+    ("count", "size"), [(40, LARGEST), (300, 8_000), (530, LARGEST)], ids=["log", "small", "snapshot"]
+)
+def test_a_member_catches_up_without_duplicates(link, count, size):
+    with started() as site:
+        late = site.followers[1]
+        site.group.kill(late)
+        for _ in range(count // 10):
+            site.write(site.leader, 10, size, keys=10)
+            site.group.run(0.05)
+        site.advance(15)
+        core = site.replica(site.leader).core
+        needs_snapshot = core.log.base > 0
+        assert needs_snapshot == (count > 500)
+        necessary = core.snapshot.size + core.log.bytes_after(core.snapshot.index) if needs_snapshot else count * size
+
+        site.limit([late], link)
+        site.group.restart(late)
+        site.signal(UP, *"abc")
+        goal = core.commit
+        texts = site.watch_until(lambda: site.replica(late).core.commit >= goal, seconds_for(necessary, link))
+        assert sum(site.network.bytes_sent[name, late] for name in "abc") < 1.5 * necessary
+        if link[0] == 1:
+            assert ("% of a snapshot" if needs_snapshot else "left to receive") in " ".join(texts)
+
+
+@pytest.mark.parametrize("link", LINKS, ids=str)
+@pytest.mark.parametrize("size", [LARGEST, 4_000])
+@pytest.mark.parametrize("writer", ["leader", "follower"])
+@pytest.mark.parametrize("slow_hosts", ["writer", "all"])
+def test_a_burst_waits_for_the_link(link, size, writer, slow_hosts):
+    total = 2_000_000
+    with started() as site:
+        name = site.leader if writer == "leader" else site.followers[0]
+        site.limit([name] if slow_hosts == "writer" else "abc", link)
+        writes = site.write(name, total // size, size)
+        site.watch_until(lambda: all(write.done() for write in writes), seconds_for(2 * total, link))
+        assert all(write.result() for write in writes)
+        assert max(site.network.bytes_sent.values()) < 1.5 * total

@@ -192,7 +192,7 @@ class Options:
     #: Bytes of log entries that trigger a snapshot before `snapshot_entries` does. Default: 16 MiB. If the config map
     #: is larger, its size applies instead, so that these snapshots never write more than the log does.
     snapshot_bytes: int = 16 * MIB
-    #: The size of one snapshot chunk sent over the network, in bytes. Default: 256 KiB.
+    #: The maximum size of one snapshot chunk sent over the network, in bytes. Default: 256 KiB.
     snapshot_chunk_bytes: int = 256 * KIB
     #: The maximum rate at which this member downloads a snapshot after falling far behind, in bytes per second.
     #: Default: 0, which means unlimited.

@@ -8,6 +8,7 @@ import json
 import shutil
 import signal
 import threading
+import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -18,6 +19,8 @@ import pytest
 
 import coord
 from coord._consensus.storage.files import OsFiles
+from coord._features.calls.caller import caller_of
+from coord._member.replica import member_of
 from reporting.full_stores import refusing_writes
 from reporting.sites import EMBEDDED, OPTIONS, RARELY, fail, set_thresholds
 from support.etcd_servers import Etcd
@@ -70,6 +73,37 @@ def partitioned_member(site, monkeypatch):
     node = _three_members(site).nodes["a"]
     node.cut_off()
     return Caused(node, node.group)
+
+
+def disconnected_followers(site, monkeypatch):
+    monkeypatch.setattr("coord._member.survey._CUT_SECONDS", 0.0)
+    group = _three_members(site)
+    loop = caller_of(group.nodes["a"]).loop
+    monitor = member_of(loop).peer_monitor
+
+    def disconnect():
+        _make_b_lead(group)
+        loop.call(lambda: monitor.set_peers({"b": member_of(loop).joining.peers()["b"]}), MAX_WAIT)
+
+    return Caused(group.nodes["a"], "a and c", disconnect)
+
+
+def restarting_member(site, monkeypatch):
+    group = _three_members(site)
+    survey = member_of(caller_of(group.nodes["a"]).loop).survey
+    until(lambda: "c" in survey.facts()["clocks"])
+    for count in 1, 2, 3:
+        group.stop("c")
+        group.start("c")
+        until(lambda count=count: survey.facts()["restarts"].get("c") == count)
+    return Caused(group.nodes["a"], "c")
+
+
+def wrong_clock(site, monkeypatch):
+    monkeypatch.setattr("coord._member.survey._SECONDS_PER_PEER", 0.0)
+    group = _three_members(site)
+    member_of(caller_of(group.nodes["c"]).loop).survey._wall_clock = lambda: time.time() + 600
+    return Caused(group.nodes["a"], "c")
 
 
 def lost_data_directory(site, monkeypatch):

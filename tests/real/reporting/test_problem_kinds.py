@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 import coord
-from coord._reporting.problem_kinds import KINDS
+from coord._reporting.problem_kinds import KINDS, MEMBER_KINDS
 from mounting.viewer import patient_actions  # noqa: F401
 from reporting import causes
 from reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
@@ -44,6 +44,9 @@ ROWS = (
     Row("disk", causes.full_disk, (EMBEDDED,)),
     Row("member down", causes.stopped_member, (EMBEDDED,)),
     Row("member behind", causes.dropped_large_frames, (EMBEDDED,)),
+    Row("member unstable", causes.restarting_member, (EMBEDDED,), slow_on=BACKENDS),
+    Row("link", causes.disconnected_followers, (EMBEDDED,), slow_on=BACKENDS),
+    Row("clock", causes.wrong_clock, (EMBEDDED,)),
     Row("unknown", causes.leader_without_assessments, (EMBEDDED,)),
     Row("writes", causes.full_quota, (EMBEDDED, POSTGRESQL)),
     Row("writes", causes.full_database, (POSTGRESQL, ETCD)),
@@ -67,7 +70,7 @@ ROWS = (
 )
 IMPOSSIBLE = {
     # These groups have no members. An outage of their server is `unreachable`.
-    *itertools.product(("quorum", "refused", "disk", "member down", "member behind", "unknown"), (POSTGRESQL, ETCD)),
+    *itertools.product((*MEMBER_KINDS, "clock"), (POSTGRESQL, ETCD)),
     # `coord move` closes only a group with members.
     ("moved", POSTGRESQL),
     ("moved", ETCD),

@@ -1,6 +1,5 @@
 """The members' survey of each other, in virtual time and with the default thresholds."""
 
-
 import pytest
 
 import coord.testing

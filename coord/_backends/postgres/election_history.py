@@ -5,25 +5,40 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from coord._consensus.machine.cluster_clock import NANOSECONDS
-from coord._consensus.machine.lock_table import LockEvent
+from coord._consensus.machine.lock_table import GRANTED, LockEvent
 from coord._records.names import ELECTION, election_of_lock
 from coord._reporting.vacancies import REMEMBERED_MAX
 
+#: An election whose terms were all shorter probably guarded a one-off task, and needs no candidate afterwards.
+_BRIEF_TERM_SECONDS = 10.0
+
 
 class ElectionHistory:
-    """The time of each election's last change, on the server's clock. Snapshots do not include it."""
+    """The time of each lasting election's last change, on the server's clock. Snapshots do not include it."""
 
     def __init__(self) -> None:
         #: By lock, oldest first.
         self._changed_at: dict[str, int] = {}
+        self._granted_at: dict[str, int] = {}
 
     def record(self, events: Iterable[LockEvent], wall: int) -> None:
         for event in events:
-            if event.name.startswith(ELECTION):
-                self._changed_at.pop(event.name, None)
-                self._changed_at[event.name] = wall
-                if len(self._changed_at) > REMEMBERED_MAX:
-                    del self._changed_at[next(iter(self._changed_at))]
+            lock = event.name
+            if not lock.startswith(ELECTION):
+                continue
+            if event.kind == GRANTED:
+                _store_bounded(self._granted_at, lock, wall)
+            # An unknown grant precedes the snapshot, so its term counts as long.
+            term = wall - self._granted_at.get(lock, 0)
+            if lock in self._changed_at or term >= _BRIEF_TERM_SECONDS * NANOSECONDS:
+                _store_bounded(self._changed_at, lock, wall)
 
     def ages(self, wall: int) -> dict[str, float]:
         return {election_of_lock(lock): max(0, wall - at) / NANOSECONDS for lock, at in self._changed_at.items()}
+
+
+def _store_bounded(times: dict[str, int], lock: str, wall: int) -> None:
+    times.pop(lock, None)
+    times[lock] = wall
+    if len(times) > REMEMBERED_MAX:
+        del times[next(iter(times))]

@@ -267,6 +267,7 @@ def abandoned_shards(site, monkeypatch):
 
 def abandoned_election(site, monkeypatch):
     set_thresholds(monkeypatch, VACANT_SECONDS=0.0)
+    monkeypatch.setattr("coord._backends.postgres.election_history._BRIEF_TERM_SECONDS", 0.0)
     web = site.join("web")
     with web.election("beat").lead(MAX_WAIT):
         # A process remembers only the elections that it has reported.
@@ -276,6 +277,7 @@ def abandoned_election(site, monkeypatch):
 
 def fast_rollout(site, monkeypatch):
     set_thresholds(monkeypatch, VACANT_SECONDS=0.0)
+    monkeypatch.setattr("coord._backends.postgres.election_history._BRIEF_TERM_SECONDS", 0.0)
     with site.join("old") as old, old.election("beat").lead(MAX_WAIT):
         pass
     return Caused(site.join("new"), "election 'beat'")

@@ -95,7 +95,7 @@ class Survey:
             self._cut = cut
             self._ask(self._peers(), SURVEY_WITH_PROBES)  # the others then ask for the change
         self._start_round(_TROUBLE_SECONDS if self._has_trouble() else _SECONDS_PER_PEER * len(core.others))
-        self._ask([name for name in self._peers() if name not in self._first_asked_at], SURVEY_ONLY)
+        self._ask(filter(self._awaits_first_answer, self._peers()), SURVEY_ONLY)
 
     def probe_links(self) -> None:
         """Make every member check its links now. Call this repeatedly, because each call fetches the last results."""
@@ -141,11 +141,13 @@ class Survey:
         answers = self._answers.copy()
         recent = self.recent_reports()
         own = self._own_report(0)
+        # A member that hangs or is refused does not answer either, whatever its release.
+        ignoring = self._healthy() - answers.keys()
         facts = SurveyFacts(
             backlogs=_backlogs({core.name: own, **recent}),
             fallbacks=sorted(name for name in recent if recent[name].serves_writes and self.has_workers),
             disk_faults=sorted(name for name in recent if recent[name].has_disk_fault),
-            unanswered={name: now - at for name, at in self._first_asked_at.copy().items() if name not in answers},
+            unanswered={name: now - at for name, at in self._first_asked_at.copy().items() if name in ignoring},
             clocks={name: round(one.clock_offset) for name, one in answers.items() if one.clock_offset is not None},
             reached={},
             cuts=[],
@@ -228,6 +230,11 @@ class Survey:
         core = self._replica.core
         connected = [name for name in core.others if name in self._peer_monitor.connected]
         return [name for name in connected if name in core.membership.pinned or not core.belonged]
+
+    def _awaits_first_answer(self, name: str) -> bool:
+        """Return whether to ask a newly connected member now. A lost request must not suggest an earlier release."""
+        now = self._replica.now
+        return name not in self._answers and now - self._first_asked_at.get(name, now) < _RECENT_SECONDS
 
     def _start_round(self, interval: float) -> None:
         if self._replica.now >= self._round_at + interval:

@@ -37,7 +37,7 @@ class SurveyFacts(TypedDict):
     backlogs: dict[str, Backlog]
     #: The other members that report a full or stalled disk.
     disk_faults: list[str]
-    #: By connected member: for how many seconds it has ignored the survey, as those of 0.6.0 and earlier do.
+    #: By healthy member: for how many seconds it has ignored the survey, as those of 0.6.0 and earlier do.
     unanswered: dict[str, float]
     #: By member: the seconds by which its wall clock is ahead of this member's.
     clocks: dict[str, int]

@@ -31,7 +31,7 @@ def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
 
 
 def old_members(survey: SurveyFacts) -> list[str]:
-    """Return the connected members that are too old to answer the survey."""
+    """Return the healthy members that are too old to answer the survey."""
     return sorted(name for name, seconds in survey["unanswered"].items() if seconds > _ANSWER_SECONDS)
 
 

@@ -38,7 +38,7 @@ def findings(settings: Settings) -> Iterator[Finding]:
             fix = "Run the SQL from `coord schema --role ROLE` as the database's owner."
             yield Finding("database", ERROR, f"{found}, and the role may not create it", _WHY_DATABASE, fix)
     except CoordError as error:
-        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Check the URL, the server and its log.")
+        yield Finding("database", ERROR, str(error), _WHY_DATABASE, "Check the URL, the role and the server's log.")
 
 
 def _check_server(database: Database) -> Iterator[Finding]:

@@ -98,6 +98,11 @@ def login(address, who):
     return address.replace("//", f"//{who}@")
 
 
+def test_a_user_without_the_root_role_gets_a_report_without_problems(authenticated_etcd):
+    health = authenticated_etcd.connect(login(authenticated_etcd.address, "app:secret")).health()
+    until(lambda: json.loads(health.report())["problems"] == [])
+
+
 def test_a_password(authenticated_etcd, tmp_path):
     (tmp_path / "password").write_text("secret\n")
     address = f"{login(authenticated_etcd.address, 'app')}?password_file={tmp_path}/password"

@@ -8,6 +8,7 @@ from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
 from coord._member.assessments import tolerance_in_election
 from coord._reporting.member_problems import why_no_commit
+from coord._reporting.survey_problems import old_members
 from coord.transports.base import DOWN, UP
 
 
@@ -79,6 +80,24 @@ def test_a_wrong_clock_is_listed_on_every_host(site, offset, problems):
     replica.survey._wall_clock = lambda: replica.wall_clock() + offset
     site.advance(12)
     site.assert_everywhere(*problems)
+
+
+def test_a_member_that_answers_nothing_is_not_mistaken_for_an_earlier_release(site):
+    host, _ = site.followers
+    site.cut(site.leader, host)
+    site.signal(UP, site.leader, host)
+    site.advance(10)
+    assert old_members(site.facts(site.leader)["survey"]) == []
+
+
+def test_a_lost_first_request_does_not_suggest_an_earlier_release(site):
+    site.cut(*site.followers)
+    site.signal(UP, *site.followers)
+    site.advance(1)
+    site.group.heal()
+    for _ in range(10):
+        site.advance(1)
+        assert old_members(site.facts(site.followers[0])["survey"]) == []
 
 
 def test_only_members_that_were_asked_are_named_as_unresponsive():

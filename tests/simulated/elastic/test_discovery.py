@@ -300,6 +300,21 @@ def test_a_spare_follows_a_new_leader_and_takes_a_free_place_without_dns():
     assert not spare.replica.discovery.spare
 
 
+@pytest.mark.parametrize("is_leader_killed", [False, True])
+def test_spares_report_an_outage_although_members_still_answer(is_leader_killed):
+    sim, members, spares = with_spares(2)
+    sim.run(15)
+    assert not any(pod.replica.status.facts()["has_lost_group"] for pod in spares)
+    leader = sim.leader()
+    voters = [pod for pod in members if pod.replica.core.name in leader.replica.core.voters]
+    survivor = next(pod for pod in voters if (pod is leader) != is_leader_killed)
+    for pod in voters:
+        if pod is not survivor:
+            sim.kill_pod(pod)
+    sim.run(20)
+    assert all(pod.replica.status.facts()["has_lost_group"] for pod in spares)
+
+
 def test_a_spare_refers_a_joiner_to_the_leader():
     sim, _, (spare,) = with_spares(1)
     pod = sim.add_pod(listed_after=math.inf)

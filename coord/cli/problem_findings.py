@@ -13,13 +13,15 @@ from coord.cli.checks import ERROR, PASSED, WARNING, Finding
 #: Seconds to wait for the jobs to be read.
 PROBLEM_SECONDS = 10.0
 _WHY = "`coord status` and the dashboard list the same problems."
+#: A host that has restarted often may be healthy now, as after several quick deployments.
+_FAILING_KINDS = set(MEMBER_KINDS) - {"member unstable"}
 
 
 def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield a finding for each problem. A problem of the application's own work is only a warning."""
     problems = problems_in(status)
     for problem in problems:
-        has_failed = problem.severity == CRITICAL or (problem.kind in MEMBER_KINDS and problem.severity != NOTICE)
+        has_failed = problem.severity == CRITICAL or (problem.kind in _FAILING_KINDS and problem.severity != NOTICE)
         found = str(problem._replace(remedy=""))
         yield Finding("health", ERROR if has_failed else WARNING, found, _WHY, problem.remedy)
     if not problems:

@@ -7,8 +7,12 @@ from api.surveyed import Surveyed
 from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
 from coord._member.assessments import tolerance_in_election
+from coord._reporting.facts import Facts
 from coord._reporting.member_problems import why_no_commit
+from coord._reporting.problem_fields import problem_fields
 from coord._reporting.survey_problems import old_members
+from coord.cli.checks import WARNING
+from coord.cli.problem_findings import problem_findings
 from coord.transports.base import DOWN, UP
 
 
@@ -63,6 +67,8 @@ def test_a_crash_loop_is_listed_on_every_host_until_it_has_ended(site):
         site.restart("c")
     site.advance(10)
     site.assert_everywhere("warning: member unstable: c")
+    findings = problem_findings(problem_fields(Facts(members=site.facts("a"))))
+    assert next(findings).mark == WARNING, "three quick deployments must not fail `coord doctor`"
     site.advance(300)
     site.assert_everywhere()
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Container
+from collections.abc import Container, Iterator
 
 from coord._consensus.storage.directory import boot_id
+from coord._consensus.storage.recovery import SEGMENT_PREFIX
 from coord._platform.files import NO_FOLLOW, open_stream, read_at
 from coord._platform.interrupts import ignoring, reraise_interrupt
 from coord._platform.lock_files import LockFile, probe
@@ -93,9 +94,30 @@ def is_locked(directory: str, name: str) -> bool:
 
 def has_worker(directory: str) -> bool:
     """Return whether a worker of the application holds its lock. Commands do not count."""
+    return any(_live_workers(directory))
+
+
+def has_surviving_worker(directory: str) -> bool:
+    """Return whether a worker has outlived the previous member. Call this before the log is opened.
+
+    Such a worker created its lock before the log's last write, because the log records its session. A worker that
+    starts together with the new member did not.
+    """
+    written_at = 0.0
+    with ignoring(OSError):
+        segments = (name for name in os.listdir(directory) if name.startswith(SEGMENT_PREFIX))
+        written_at = max((os.path.getmtime(f"{directory}/{name}") for name in segments), default=0.0)
+    for name in _live_workers(directory):
+        with ignoring(OSError):  # the worker may have just ended
+            if os.path.getmtime(_path(directory, name)) <= written_at:
+                return True
+    return False
+
+
+def _live_workers(directory: str) -> Iterator[str]:
     names = set(_names(directory))
     workers = (name for name in names if not name.startswith((_MEMBER, COMMAND)) and COMMAND + name not in names)
-    return any(is_locked(directory, name) for name in workers)
+    return (name for name in workers if is_locked(directory, name))
 
 
 def _stamp(file_id: str) -> bytes:

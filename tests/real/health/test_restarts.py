@@ -1,0 +1,33 @@
+"""Which starts of a host's member count as a restart of the application."""
+
+import coord
+from coord._consensus.storage.liveness import LivenessLock
+from coord._consensus.wire.version import NEWEST
+from coord._member.survey import Survey
+from health.hosts import Processes
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+
+
+def test_only_a_worker_that_outlived_the_previous_member_makes_a_start_a_takeover(monkeypatch):
+    surveys = []
+    monkeypatch.setattr(Survey, "run", lambda survey: surveys.append(survey))
+
+    def run_member():
+        surveys.clear()
+        with coord.open(data_dir=directory, mode="thread", options=STEADY, registry=None, timeout=MAX_WAIT) as here:
+            here.config.put("key", 1, timeout=MAX_WAIT)
+            return until(lambda: surveys)[-1].is_takeover
+
+    def file_time():
+        (directory / "now").touch()
+        return (directory / "now").stat().st_mtime
+
+    with Processes() as stack:
+        directory = stack.directory
+        assert not run_member()
+        stopped_at = file_time()
+        until(lambda: file_time() > stopped_at)
+        stack.callback(LivenessLock(str(directory), "sibling", NEWEST).release)
+        assert not run_member(), "the sibling has started together with this member"
+        assert run_member(), "the sibling has outlived the previous member"

@@ -19,7 +19,7 @@ from benchmarks.systems.etcd import Etcd
 from benchmarks.systems.pysyncobj import PySyncObj, PySyncObjTuned
 from benchmarks.systems.redis import Redis
 from benchmarks.systems.zookeeper import ZooKeeper
-from benchmarks.workloads import DEPLOYED, WORKLOADS, Plan, Workload
+from benchmarks.workloads import DEPLOYED, NETWORK_ROWS, NETWORK_TABLES, WORKLOADS, Plan, Workload
 from coord.cli.load import KEYS
 
 PEERS: dict[str, tuple[type[Group], ...]] = {
@@ -33,6 +33,7 @@ PEERS: dict[str, tuple[type[Group], ...]] = {
 SELECTIONS = {
     "deployed": [name for name, workload in WORKLOADS.items() if workload.table],
     **{table: [name for name, workload in WORKLOADS.items() if workload.table == table] for table in DEPLOYED},
+    "network": [f"{table}-{row}" for table in NETWORK_TABLES for row in NETWORK_ROWS],
     "in-process": [name for name, workload in WORKLOADS.items() if not workload.table and not workload.long],
     "all": list(WORKLOADS),
 }

@@ -15,7 +15,7 @@ from typing import Any
 from benchmarks import calibrate
 from benchmarks.calls import merge
 from benchmarks.systems import Group
-from benchmarks.workloads import DEPLOYED, WORKLOADS, Figure, Workload
+from benchmarks.workloads import DEPLOYED, NETWORK_ROWS, NETWORK_TABLES, WORKLOADS, Figure, Workload
 from coord.cli.load import VALUE_BYTES, Histogram
 
 QUANTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
@@ -130,6 +130,8 @@ def markdown(found: Found) -> str:
         if rows := [_deployed_row(found, name) for name in found.measurements if WORKLOADS[name].table == table]:
             head = [heading, OURS, "peer", "times better", "CPU per call, coord", "CPU per call, peer"]
             lines += [*_table([head, *rows]), ""]
+    if len(rows := _by_delay(found)) > 1:
+        lines += ["coord, etcd, and in brackets how many times better coord was.", "", *_table(rows), ""]
     if len(rows := _comparison(found)) > 1:
         lines += ["In brackets: how many times better coord was.", "", *_table(rows), ""]
     return "\n".join([*lines, *_table(_details(found))])
@@ -143,6 +145,22 @@ def _deployed_row(found: Found, name: str) -> list[str]:
         cpu.append(_cpu(_median(measurement.processor for measurement in by_system.get(system, []))))
     ratio = f"{found.ratio(name, workload.peer):.2f}x" if {OURS, workload.peer} <= by_system.keys() else "-"
     return [workload.title, *values, ratio, *cpu]
+
+
+def _by_delay(found: Found) -> list[list[str]]:
+    """Return a column for each delay, and a row for each workload that both systems completed with every delay."""
+    rows = [["added round trip", *(f"{1000 * DEPLOYED[table][1].delay:g} ms" for table in NETWORK_TABLES)]]
+    for row in NETWORK_ROWS:
+        names = [f"{table}-{row}" for table in NETWORK_TABLES]
+        if all({OURS, WORKLOADS[name].peer} <= found.measurements.get(name, {}).keys() for name in names):
+            rows.append([WORKLOADS[names[0]].title, *(_values_and_ratio(found, name) for name in names)])
+    return rows
+
+
+def _values_and_ratio(found: Found, name: str) -> str:
+    workload = WORKLOADS[name]
+    values = ", ".join(_value(workload, found.value(name, system)) for system in (OURS, workload.peer))
+    return f"{values} ({found.ratio(name, workload.peer):.2f}x)"
 
 
 def _comparison(found: Found) -> list[list[str]]:

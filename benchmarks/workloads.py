@@ -319,7 +319,11 @@ DEPLOYED = {
     "3x3": ("3 hosts with 3 workers each", Terms(workers=3, encrypted=True)),
     "3x8": ("3 hosts with 8 workers each", Terms(workers=8, encrypted=True)),
     "slow": ("3 hosts with 3 workers each, 1 ms added per round trip", Terms(workers=3, encrypted=True, delay=0.001)),
+    "far": ("3 hosts with 3 workers each, 10 ms added per round trip", Terms(workers=3, encrypted=True, delay=0.01)),
 }
+#: The tables that differ only in their delay, and the rows that the report shows side by side for them.
+NETWORK_TABLES = ("3x3", "slow", "far")
+NETWORK_ROWS = ("paced-put", "paced-lock", "put", "lock", "hand-off")
 
 
 def _deployed(table: str) -> dict[str, Workload]:

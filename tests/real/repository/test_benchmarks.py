@@ -65,9 +65,10 @@ def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("table", "delay"), [("slow", 0.001), ("far", 0.01)])
+def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Path, table: str, delay: float) -> None:
     results = tmp_path / "results.json"
-    names = ["slow-paced-put", "slow-lock", "slow-hand-off"]
+    names = [f"{table}-{row}" for row in ("paced-put", "lock", "hand-off")]
     arguments = ["--peers", "etcd", "--workloads", ",".join(names), "--seconds", "0.1", "--json", str(results)]
     run = start(tmp_path, *arguments)
     output, progress = run.communicate(timeout=2 * LONG_WAIT)
@@ -80,9 +81,30 @@ def test_the_deployed_setup_is_compared_with_etcd_on_a_slow_network(tmp_path: Pa
         for result in workload["systems"].values():
             assert result["calls"] > 0 and result["syncs"] > 0
             # A call cannot be faster than the relay's round trip.
-            assert result["seconds"]["p50"] >= 0.001
+            assert result["seconds"]["p50"] >= delay
     assert re.search(r"\| hand-offs of one lock +\| +[\d.,]+/s \|", output)
     assert left_behind(tmp_path) == []
+
+
+def test_the_report_shows_the_delays_side_by_side() -> None:
+    program = """
+from benchmarks.__main__ import SELECTIONS
+from benchmarks.report import Found, markdown
+from benchmarks.workloads import Figure
+
+found = Found([])
+for number, name in enumerate(SELECTIONS["network"], 1):
+    found.measurements[name].update(coord=[Figure(number)], etcd=[Figure(2)])
+del found.measurements["far-hand-off"]["etcd"]
+print(markdown(found))
+"""
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True, timeout=LONG_WAIT)
+    (table,) = (part for part in output.split("\n\n") if part.startswith("| added round trip"))
+    header, _, *rows = re.sub(" +", " ", table).splitlines()
+    assert header == "| added round trip | 0 ms | 1 ms | 10 ms |"
+    assert rows[0] == "| put at a low rate, p50 | 1 ms, 2 ms (2.00x) | 6 ms, 2 ms (0.33x) | 11 ms, 2 ms (0.18x) |"
+    assert rows[2] == "| puts, all workers | 3/s, 2/s (1.50x) | 8/s, 2/s (4.00x) | 13/s, 2/s (6.50x) |"
+    assert "hand-offs" not in table
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 Every process that opens the directory has a `Host`, which sleeps while the process's client is attached to the member.
 When that connection ends, the `Host` tries to take the lock. The process that gets the lock runs the member from then
 on, with the same name and data. The kernel releases the lock exactly when its holder dies, whatever the cause. A
-process without the lock binds no address and changes nothing on disk.
+process without the lock binds no address and changes none of the member's data.
 """
 
 from __future__ import annotations
@@ -21,10 +21,12 @@ from coord._backends import elastic_member
 from coord._backends.backup import foreign
 from coord._backends.backup.rollback import mark_if_replaced
 from coord._backends.helper import Helper
+from coord._backends.helper_slots import HelperSlots
 from coord._backends.member import MemberBackend
 from coord._backends.member_config import ALONE, MemberConfig
 from coord._client.loop import Loop
 from coord._client.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, MemberSelector
+from coord._consensus.storage import directory as directories
 from coord._consensus.storage.directory import (
     GITIGNORE,
     LOCK,
@@ -258,6 +260,7 @@ class Host:
         self._failures = 0
         self._not_before = float("-inf")
         self._dying_since: float | None = None
+        self._slots = HelperSlots(path)
         self._leaving = ReentrantEvent()
         self._wake = ReentrantEvent()
         #: Re-entrant, because a signal handler may call `stop`.
@@ -275,6 +278,11 @@ class Host:
         deadline = clock() + timeout
         while not self._attempt(max(0.0, deadline - clock())) and not is_listening(self._address):
             if clock() >= deadline:
+                if self._slots.is_waiting:
+                    raise Unavailable(
+                        f"the member for data_dir {self._path!r} did not start within {timeout:g} s. Another process "
+                        "is starting it, and may be slow or paused. Nothing was started. Use a longer timeout."
+                    )
                 raise Unavailable(
                     f"data_dir {self._path!r} is locked by process {_holder(self._path)}, which did not accept "
                     f"connections within {timeout:g} s. That process may be replaying a long log, may be paused, "
@@ -292,6 +300,7 @@ class Host:
             self._silent_since, self._fruitless = clock(), 0
             if here:
                 self.problem = None
+                self._slots.end_wait()
             self._wake.set()
 
     @property
@@ -347,6 +356,8 @@ class Host:
         if self.problem is not None:
             return f"this process could not run the member: {self.problem}"
         if self.member is None and not self._attached:
+            if self._slots.is_waiting:
+                return f"another process is starting the member for {self._path!r}"
             return f"process {_holder(self._path)} has the lock on {self._path!r}"
         return ""
 
@@ -456,19 +467,32 @@ class Host:
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
         """Try to run the member in this process, and return whether it is running.
 
-        False means that another process holds the directory lock or is just releasing it. `made` is an already loaded
-        helper process to use, if any.
+        False means that another process holds the directory lock, is about to take it, or is just releasing it. `made`
+        is an already loaded helper process to use, if any.
         """
         if self._check_directory_lost():
             # Starting from an empty directory would create a different member, possibly of another group.
             raise directory_lost(self._path)
         if is_locked(self._path):
             self._dying_since = None
+            self._slots.end_wait()
             return False
+        member = made or self._make()
+        # A worker that retries an address has already had a slot, and must get its error without another wait.
+        if made is not None or isinstance(member, HostMember) or self._dying_since is not None:
+            return self._run(member, timeout, is_loaded=made is not None)
+        with suppress(ConfigurationError):  # starting the member reports it
+            directories.make(OsFiles(), self._path)
+        with self._slots.claim() as has_slot:
+            # The slot's previous holder may have started the member since the check above.
+            return has_slot and not is_locked(self._path) and self._run(member, timeout, is_loaded=False)
+
+    def _run(self, member: HostMember | Helper, timeout: float, *, is_loaded: bool) -> bool:
+        """Start `member`, and return whether it is running."""
         deadline = clock() + timeout
         try:
             self._claim_restored_files()
-            member = self._candidate = made or self._new_member(timeout)
+            member = self._candidate = member if is_loaded else self._load(member, timeout)
             member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
             self._candidate = None
@@ -489,9 +513,8 @@ class Host:
         member.stop(_RESTART_BACKOFF_MIN)
         return False
 
-    def _new_member(self, timeout: float) -> HostMember | Helper:
+    def _load(self, member: HostMember | Helper, timeout: float) -> HostMember | Helper:
         """Return a member that is ready to start. Fall back to a thread if a helper process cannot be started."""
-        member = self._make()
         if isinstance(member, HostMember):
             return member
         try:

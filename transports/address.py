@@ -127,6 +127,21 @@ def is_local(text: str) -> bool:
     return address.host.lower() in ("localhost", "localhost.")
 
 
+def loopback_of(bind: str) -> str | None:
+    """Return the loopback address on which a listener for `bind` would listen, or None. This may block on DNS."""
+    try:
+        endpoint, _ = bind_endpoint(parse_bind(bind))
+    except ConfigurationError:
+        return None  # listening reports it
+    host = parse_bind(endpoint).host
+    return host if host and is_local(endpoint) else None
+
+
+def every_interface(port: int) -> str:
+    """Return the address that listens on `port` of every IPv4 interface."""
+    return f"tcp://0.0.0.0:{port}"
+
+
 def has_same_port_or_path(dialled: str, bind: str) -> bool:
     """Return whether the addresses `dialled` and `bind` have the same port or socket path.
 
@@ -175,7 +190,8 @@ def bind_endpoint(bind: Address) -> tuple[str, bool]:
         reraise_interrupt(error)
         raise ConfigurationError(
             f"bind: {bind.host!r} in {bind.text!r} is neither an interface nor a resolvable name ({error}). "
-            f"Use an address of this machine, for example {endpoint_of('127.0.0.1', bind.port)}"
+            f"Use {every_interface(bind.port)} for every interface, or {endpoint_of('127.0.0.1', bind.port)} if no "
+            "other machine connects"
         ) from error
     return target.endpoint, target.needs_ipv6
 
@@ -206,18 +222,19 @@ def explain_bind(bind: Address, field: str, number: int | None, why: str) -> str
     if number == errno.EADDRINUSE:
         return (
             f"{field}: another process listens on {bind.text}; stop that process, or choose another address, "
-            f"for example {endpoint_of('127.0.0.1', 7401)}"
+            f"for example {endpoint_of(bind.host or '127.0.0.1', 7402 if bind.port == 7401 else 7401)}"
         )
     if number in (errno.EADDRNOTAVAIL, errno.ENODEV):
         return (
             f"{field}: {bind.text} is not an address of this host; use a local address, "
-            f"for example {endpoint_of('127.0.0.1', bind.port)}, and pass the external address as advertise."
+            f"for example {every_interface(bind.port)}, and pass the external address as advertise."
         )
     if number in (errno.EMFILE, errno.ENFILE):
         return f"{field}: cannot listen on {bind.text}: {why}; close some files, or raise the open file limit"
+    example = "tcp://127.0.0.1:7400" if is_local(bind.text) else every_interface(7400)
     return (
         f"{field}: cannot listen on {bind.text}: {why}; choose another address, "
-        f"for example {'tcp://127.0.0.1:7400' if field == 'bind' else 'ipc:///run/app/coord'}"
+        f"for example {example if field == 'bind' else 'ipc:///run/app/coord'}"
     )
 
 

@@ -19,12 +19,19 @@ from coord._platform.clock import clock
 from coord._platform.files import read_bytes, remove, sync
 from coord._platform.interfaces import interface_addresses
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.logs import Log
 from coord._platform.ownership import keep_owner
 from coord._platform.paths import expand_path
 from coord._process import startups
 from coord.errors import ConfigurationError, Unavailable
 from coord.transports.address import Address, endpoint_of, parse_bind, parse_peer
 
+_log = Log("coord.host")
+
+LOOPBACK_SEEDS_REMEDY = (
+    "Use a DNS name that lists all machines and is not in /etc/hosts. If all members run on this machine, bind to a "
+    "loopback address."
+)
 #: The file with the default name. Its prefix makes `open_directory` accept it in a directory without an identity.
 NAME_FILE = f"{IDENTITY}.name"
 
@@ -93,6 +100,12 @@ def locate(config: MemberConfig, timeout: float) -> tuple[MemberConfig, DnsResol
         return config, None
     resolver = DnsResolver(seeds, family_of(config))
     host = own_address(config) or _discover(resolver, timeout)
+    if own_address(config) is None and ipaddress.ip_address(host).is_loopback:
+        _log.warning(
+            "%s resolves to a loopback address here, so this member advertises %s, which other machines cannot reach. "
+            "%s",
+            *(seeds, host, LOOPBACK_SEEDS_REMEDY),
+        )
     resolver.family = _family(host)
     # Without keys or `insecure=True`, a member that would listen on all interfaces is rejected.
     bind = config.bind or endpoint_of("::" if ":" in host else "0.0.0.0", seeds.port)  # nosec B104

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Literal
 
 from coord._backends.dns_seeds import DnsSeeds, parse_dns
@@ -17,13 +18,23 @@ from coord._consensus.security.keys import Keys, check_keys
 from coord._member.seeds import Seeds
 from coord._platform import variables
 from coord._platform.containers import ephemeral_platform
+from coord._platform.dns import Lookup
 from coord._platform.logs import Log
 from coord._platform.strings import shortened, split_list
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import GLOBAL_REGISTRY, Registry, Unset
 from coord.options import Options
 from coord.peer_list import MEMBERS_MAX, DnsName
-from coord.transports.address import has_same_port_or_path, is_ephemeral_port, is_local, parse_bind, parse_peer
+from coord.transports.address import (
+    every_interface,
+    has_same_port_or_path,
+    is_ephemeral_port,
+    is_local,
+    is_wildcard,
+    loopback_of,
+    parse_bind,
+    parse_peer,
+)
 
 _log = Log("coord.host")
 
@@ -113,8 +124,16 @@ def check_members(
             f"peers: the names and addresses of {len(peers)} members do not fit in a message. Shorten them."
         )
     if len(peers) > 1 and bind is None:
-        raise ConfigurationError(f"bind is missing, so the other members cannot connect. Try bind={peers[own]!r}.")
+        raise ConfigurationError(
+            f"bind is missing, so the other members cannot connect. Try bind={_suggested_bind(peers[own])!r}."
+        )
     return {**peers, own: advertise or peers[own]}
+
+
+def _suggested_bind(dialled: str) -> str:
+    # A host's own name may resolve to a loopback address there: 127.0.1.1 on Debian.
+    address = parse_peer(dialled)
+    return dialled if address.numeric or is_local(dialled) else every_interface(address.port)
 
 
 def _list(names: Iterable[str]) -> str:
@@ -282,11 +301,23 @@ def warn_about_listener(name: str, bind: str, dialled: str, *, insecure: bool) -
         _log.warning("%s: insecure: anyone who can connect to %s can read and write all data", name, bind)
     _check_dialled(name, bind, dialled)
     port = parse_bind(bind).port
+    if not (parse_bind(bind).numeric or is_local(bind) or is_wildcard(bind)):
+        Lookup(partial(_warn_if_loopback, name, bind))  # a slow name server must not delay the start
     if is_ephemeral_port(port):
         _log.warning(
             "%s: port %d is in the ephemeral range, so an outgoing connection may be using it when this member "
             "restarts. Choose a lower port, or add it to net.ipv4.ip_local_reserved_ports.",
             *(name, port),
+        )
+
+
+def _warn_if_loopback(name: str, bind: str) -> None:
+    if loopback := loopback_of(bind):
+        _log.warning(
+            "%s: other machines cannot connect to this member, because %s resolves to the loopback address %s here "
+            "(see /etc/hosts). Set COORD_BIND (bind=) to %s, and keep the host name in COORD_PEERS or COORD_ADVERTISE. "
+            "If all members run on this machine, bind to %s.",
+            *(name, bind, loopback, every_interface(parse_bind(bind).port), loopback),
         )
 
 
@@ -329,11 +360,14 @@ def _check_dialled(name: str, bind: str, dialled: str) -> None:
 
 
 def check_exposure(bind: str | None, allowed: bool) -> bool:
-    """Return whether other machines can reach the member. Raise ConfigurationError if that is not `allowed`."""
+    """Return whether other machines may reach the member. Raise ConfigurationError if that is not `allowed`.
+
+    A host name counts even if it resolves to a loopback address today, because that can change.
+    """
     exposed = bind is not None and not is_local(bind)
     if exposed and not allowed:
         raise ConfigurationError(
-            f"bind={bind!r} can be reached from other machines, and there are no keys, so anyone who can connect "
+            f"bind={bind!r} may be reachable from other machines, and there are no keys, so anyone who can connect "
             "could write. Create keys with coord keygen, bind to 127.0.0.1 or ipc://, or pass insecure=True if the "
             "network is private."
         )

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
 
@@ -30,8 +31,8 @@ from coord._member.membership_requests import MembershipRequest, MembershipReque
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
 from coord._platform.logs import Log
-from coord.errors import StorageError
-from coord.transports.address import is_wildcard
+from coord.errors import ConfigurationError, StorageError
+from coord.transports.address import is_local, is_wildcard
 
 _log = Log("coord.raft")
 
@@ -90,6 +91,23 @@ def without_wildcard(addresses: Mapping[str, str], name: str, membership: Member
     return {**addresses, name: record.address}
 
 
+def _warn_about_local_address(address: str, name: str, membership: Membership) -> None:
+    """Warn if `address` is reachable only from this machine, and replaces a stored address that others could reach.
+
+    The new address still applies, because the whole group may have moved to one machine.
+    """
+    record = membership.members.get(name)
+    if record is None or len(membership.members) < 2:
+        return
+    with suppress(ConfigurationError):  # an address is empty
+        if is_local(address) and not is_local(record.address):
+            _log.warning(
+                "%s: this member's address has changed from %s to %s, which other machines cannot reach. Unless all "
+                "members now run on this machine, correct COORD_PEERS (peers=), COORD_BIND or COORD_ADVERTISE.",
+                *(name, record.address, address),
+            )
+
+
 class Joining:
     def __init__(
         self,
@@ -106,6 +124,8 @@ class Joining:
         self._volatile = volatile
         self._group = group_hash(group)
         self._configured = addresses
+        own = replica.identity.name
+        _warn_about_local_address(addresses.get(own, ""), own, replica.core.membership)
         #: Addresses from the log: those at process startup, and the last addresses of former members, which may still
         #: need to be notified of their removal.
         members = replica.core.membership.members
@@ -178,8 +198,10 @@ class Joining:
         incarnation, address = self._introduced.get(name, (0, ""))
         if address and self._listens_to(name, incarnation):
             return address
-        if name != self._replica.identity.name and self._first.get(name) != record.address:
-            # The log has changed this address since the start.
+        # An address that the log has changed since the start is newer than `peers`. It is a wildcard if the group grew
+        # from a single member without `peers`.
+        has_changed = self._first.get(name) != record.address
+        if name != self._replica.identity.name and has_changed and not is_wildcard(record.address):
             return record.address
         return self._configured.get(name) or record.address
 

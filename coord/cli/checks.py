@@ -46,11 +46,13 @@ from coord.cli.measure import (
 from coord.errors import ConfigurationError, CoordError
 from coord.options import Options
 from coord.transports.address import (
+    every_interface,
     explain_bind,
     has_same_port_or_path,
     is_ephemeral_port,
     is_local,
     look_up,
+    loopback_of,
     parse_bind,
 )
 from coord.transports.descriptor_limit import descriptor_limit
@@ -394,13 +396,27 @@ def check_addresses(setup: MemberSetup, hosts: Mapping[str, Sequence[str]]) -> F
         fix = "Correct --peers or the DNS records, or use IP addresses."
         return Finding("addresses", ERROR, f"cannot resolve the host name: {found}", why, fix)
     near = [name for name, found in hosts.items() if all(ipaddress.ip_address(host).is_loopback for host in found)]
-    if near and len(near) < len(hosts):
-        # Debian's /etc/hosts gives a machine's own name the address 127.0.1.1.
-        found = ", ".join(f"{name} is {setup.peers[name]}, which resolves to {hosts[name][0]} here" for name in near)
+    spans_machines = len(near) < len(hosts)
+    if spans_machines and (wrong := [name for name in near if not _uses_own_host_name(setup, name)]):
+        found = ", ".join(f"{name} is {setup.peers[name]}, which resolves to {hosts[name][0]} here" for name in wrong)
         fix = "Use an address that the other machines can reach, and check /etc/hosts."
         return Finding("addresses", ERROR, f"{found}. Other machines cannot reach a loopback address", why, fix)
+    if spans_machines and setup.bind is not None and (loopback := loopback_of(setup.bind)):
+        found = f"{setup.bind} listens only on the loopback address {loopback}, which other machines cannot reach"
+        fix = f"Set COORD_BIND or --bind to {every_interface(parse_bind(setup.bind).port)}."
+        # A proxy may forward connections to an explicit loopback address.
+        return Finding("addresses", WARNING if is_local(setup.bind) and not near else ERROR, found, why, fix)
     listed = ", ".join(f"{name} {found[0]}" for name, found in hosts.items())
     return Finding("addresses", PASSED, listed, why)
+
+
+def _uses_own_host_name(setup: MemberSetup, name: str) -> bool:
+    """Return whether member `name` is listed under this machine's host name.
+
+    Debian's /etc/hosts resolves that name to 127.0.1.1, but the other machines get the real address.
+    """
+    own = setup.peers.get(setup.name or "", "")
+    return bool(own) and not is_local(own) and parse_bind(own).host == parse_bind(setup.peers[name]).host
 
 
 def check_advertised_address(setup: MemberSetup) -> Finding | None:
@@ -546,7 +562,7 @@ def check_encryption(setup: MemberSetup) -> Finding:
         return Finding("keys", PASSED, "no keys are configured, but only this machine can connect", why)
     fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
     if setup.insecure or setup.reported is not None:
-        return Finding("keys", WARNING, f"no keys are configured, and other machines can reach {setup.bind}", why, fix)
+        return Finding("keys", WARNING, f"no keys are configured, and other machines may reach {setup.bind}", why, fix)
     return Finding(
         "keys",
         ERROR,

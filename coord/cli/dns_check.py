@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coord._backends.discovery import family_of, local_address
+from coord._backends.discovery import LOOPBACK_SEEDS_REMEDY, family_of, local_address
 from coord._backends.dns_seeds import DnsResolver
 from coord._backends.member_config import MemberConfig, own_address
 from coord.cli.checks import ERROR, PASSED, WARNING, Finding, MemberSetup
-from coord.transports.address import endpoint_of
+from coord.transports.address import endpoint_of, is_local, is_wildcard
 
 #: A finding names at most this many addresses.
 _SHOWN_MAX = 8
@@ -40,6 +40,10 @@ def check_dns(setup: MemberSetup, running: Mapping[str, str], timeout: float) ->
             "dns", ERROR, f"{found}. These running members are not listed: {', '.join(missing)}", _WHY, _LIST_ALL
         )
     host = own_address(given) or local_address(listed)
+    # A running member reports the address that it has discovered as `advertise`, so only `bind` shows the intention.
+    if host is not None and is_wildcard(setup.bind or "") and is_local(endpoint_of(host, seeds.port)):
+        found = f"{found}. Other machines cannot reach this member at the loopback address {host}"
+        return Finding("dns", WARNING, found, _WHY, LOOPBACK_SEEDS_REMEDY)
     if host is None or endpoint_of(host, seeds.port) not in listed:
         why = (
             "A process that DNS does not list can join a group, but cannot bootstrap one. A virtual IP does not count."

@@ -22,7 +22,7 @@ from coord._platform.clock import clock
 from coord._platform.dns import Lookup
 from coord.client import Client
 from coord.errors import CoordError
-from coord.transports.address import Address, look_up, parse_bind
+from coord.transports.address import Address, is_wildcard, look_up, parse_bind
 
 #: Size and number of the test writes. Like a member's log writes, they go to a preallocated file.
 _SYNCED_BYTES, _SYNCS = 512, 300
@@ -139,6 +139,8 @@ def probe_members(
 
 
 def _probe_member(name: str, address: str, group: str, keys: Keys | None, timeout: float) -> ProbeResult:
+    if is_wildcard(address):
+        return ProbeResult(None, f"its address {address} means every interface. Set its COORD_PEERS or COORD_ADVERTISE")
     client = Client([address], group=group, keys=keys)
     try:
         client.start(timeout)

@@ -181,7 +181,7 @@ def test_volatile_and_network_file_systems_are_reported(tmp_path: Path, kind: st
         (lambda: checks.check_timeouts(SETUP, 0.2, 0.01, 0.1), WARNING),
         (lambda: checks.check_timeouts(SETUP, 0.2, 0.9, 0.1), ERROR),
         (lambda: checks.check_addresses(SETUP, {"a": ["10.0.0.1"], "b": ["10.0.0.2"]}), PASSED),
-        (lambda: checks.check_addresses(SETUP, {"a": ["127.0.1.1"], "b": ["10.0.0.2"]}), ERROR),
+        (lambda: checks.check_addresses(SETUP, {"a": ["10.0.0.1"], "b": ["127.0.1.1"]}), ERROR),
         (lambda: checks.check_addresses(SETUP, {"a": ["10.0.0.1"], "b": []}), ERROR),
         (lambda: checks.check_members(SETUP, {"b": ProbeResult(0.01)}), PASSED),
         (lambda: checks.check_members(SETUP, {"b": ProbeResult(None, "gone"), "c": ProbeResult(0.01)}), ERROR),

@@ -1,8 +1,11 @@
 """A member that has lost its peers setting knows only its `bind`, which may mean every interface."""
 
+from dataclasses import replace
+
 import pytest
 
 import coord.testing
+from coord._features.calls.caller import caller_of
 from coord._member import joining, replica
 
 
@@ -25,3 +28,11 @@ def test_the_member_keeps_its_stored_address(bind, is_old_release, monkeypatch):
         group[name].config["key"] = 2
         assert bind not in {member.address for member in group.leader().cluster.members()}
     assert is_old_release or "COORD_PEERS" in warnings[0]
+
+
+def test_a_wildcard_in_the_log_does_not_replace_an_address_from_peers():
+    with coord.testing.Group(virtual=True) as group:
+        member = replica.member_of(caller_of(group["a"]).loop)
+        record = member.core.membership.members["b"]
+        member.joining._introduced.clear()
+        assert member.joining.address_of("b", replace(record, address="tcp://0.0.0.0:7400")) == record.address

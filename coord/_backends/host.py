@@ -40,7 +40,6 @@ from coord._consensus.storage.directory import (
     read_identity,
 )
 from coord._consensus.storage.files import OsFiles
-from coord._consensus.storage.liveness import has_worker
 from coord._consensus.wire.version import OLDEST, features
 from coord._features.calls.caller import Caller
 from coord._features.coordinator import Coordinator, set_backend
@@ -128,8 +127,6 @@ class HostMember(MemberBackend):
         replica.counters.first_leader_counts = False
         replica.service.notices.channel_of = loop.transport.worker_connection
         replica.service.readiness = partial(why_not_accepting, loop)
-        replica.survey.has_workers = True
-        replica.survey.is_takeover = has_worker(directory.path)
         # A deployment that drops an election also restarts this member.
         for election, active_at in MetricsDirectory(directory.path).elections():
             replica.vacancies.remember(election, active_at)

@@ -198,10 +198,10 @@ class Joining:
         incarnation, address = self._introduced.get(name, (0, ""))
         if address and self._listens_to(name, incarnation):
             return address
-        # An address that the log has changed since the start is newer than `peers`. It is a wildcard if the group grew
-        # from a single member without `peers`.
-        has_changed = self._first.get(name) != record.address
-        if name != self._replica.identity.name and has_changed and not is_wildcard(record.address):
+        if is_wildcard(record.address) and name in self._configured:
+            return self._configured[name]  # the group grew from a single member that had no `peers`
+        if name != self._replica.identity.name and self._first.get(name) != record.address:
+            # The log has changed this address since the start.
             return record.address
         return self._configured.get(name) or record.address
 

@@ -1,0 +1,112 @@
+"""The scripted drill: after each fault, the tools must agree with the outcomes of the workers' real calls."""
+
+import os
+import textwrap
+import time
+
+import pytest
+
+from health.truth.faults import FAULTS
+from health.truth.judge import FALSE, REPORTED, SILENT, approvals, judge
+from health.truth.observations import CALLS, WINDOW, observe, survives_without, truths
+from support import releases
+from support.checkout import ROOT
+from support.slow import slow
+from support.waiting import LONG_WAIT, until
+
+pytestmark = pytest.mark.skipif(not os.path.exists("/proc/self/ns"), reason="platform: the drill needs Linux")
+
+#: One fault for each way to be wrong: asking only the local member, only reading, counting only the Raft leader's
+#: links, blaming members that were not asked, and forgetting intermittent faults.
+IN_CI = "leader-link-cut", "etcd-full", "follower-link-cut", "majority-lost", "crash-loop"
+#: A verdict that rests on the absence of a report counts only once the tools have had this many seconds to react.
+REACTION_SECONDS = 20.0
+
+
+def has_effect(found, breaks=()):
+    """Return whether the calls in `breaks` fail on all hosts, and each other call succeeds on some host."""
+    others = set() if "write" in breaks else {*CALLS, "lead"} - set(breaks)
+    broken = set.intersection(*(truth.fails for truth in found.values()))
+    # The judge cannot refute a claim about a host whose writes succeed only sometimes.
+    is_steady = all("write" in truth.works | truth.fails for truth in found.values())
+    return is_steady and broken >= set(breaks) and not broken & others
+
+
+def recent(group):
+    return truths(group, time.monotonic() - WINDOW)
+
+
+def deploy(group):
+    def works():
+        found = truths(group, since=0)
+        return found["c"].runs_hook and all(truth.fails <= {"lead"} for truth in found.values())
+
+    standbys = group.names.replace("c", "")
+    group.create()
+    group.mark(standbys, "standby")
+    for host in group.names:
+        group.boot(host)
+    until(works, "a working group", LONG_WAIT, interval=0.2)
+    for host in standbys:
+        group.path(host, "standby").unlink()
+    group.arrange()
+
+
+def settled_verdict(group, fault, expected):
+    """Observe until two rounds in a row give the expected verdict. Return the last verdict, reasons and answers."""
+    started = time.monotonic()
+    until(lambda: has_effect(recent(group), fault.breaks), "the effect of the fault", interval=0.2)
+    time.sleep(0 if expected == REPORTED else REACTION_SECONDS)
+    verdicts = []
+    while verdicts[-2:] != [expected] * 2 and (len(verdicts) < 2 or time.monotonic() < started + LONG_WAIT):
+        time.sleep(min(len(verdicts), 3))
+        found, answers = observe(group)
+        verdict, reasons = judge(group, fault, found, answers)
+        verdicts.append(verdict if has_effect(found, fault.breaks) else "unexpected truth")
+        print(f"round at {time.monotonic() - started:.0f} s: {verdicts[-1]}: {'; '.join(reasons)}")
+    for host, truth in found.items():
+        print(f"host {host}: works {sorted(truth.works)}, fails {sorted(truth.fails)}")
+        for tool, answer in answers[host].items():
+            print(f"  {tool} [{answer.code}]", textwrap.indent(answer.text, "      ").strip())
+    return verdicts[-1] if verdicts[-1] == verdicts[-2] else "unsettled", reasons, answers
+
+
+def drill(name, package, expected):
+    """Inject a fault into a new group, and return the verdict and its reasons."""
+    fault = FAULTS[name]
+    with fault.group(package) as group:
+        deploy(group)
+        fault.inject(group)
+        verdict, reasons, answers = settled_verdict(group, fault, expected)
+        # The only ground truth for an approval is to stop the host.
+        host = next((host for host in sorted(answers) if approvals(answers, host)), None)
+        if host and not survives_without(group, host):
+            verdict = FALSE
+            reasons += [f"{tool} approves an outage: no write without {host}" for tool in approvals(answers, host)]
+    print(f"verdict: {name}: {verdict}: {'; '.join(reasons)}")
+    return verdict, "\n".join(reasons)
+
+
+@pytest.mark.parametrize("name", [*IN_CI, *slow(*(name for name in FAULTS if name not in IN_CI))])
+def test_tools_agree_with_real_calls(name):
+    verdict, reasons = drill(name, ROOT, FAULTS[name].verdict)
+    assert verdict == FAULTS[name].verdict, reasons
+
+
+#: What 0.6.0 gets wrong: the verdict while all hosts run, and a part of the reasons.
+OLD_ERRORS = {
+    "leader-link-cut": (FALSE, "status on c lists 'quorum' as critical, but writes succeed"),
+    "inbound-port-blocked": (FALSE, "/elected on c is 503, but the host leads and writes"),
+    "etcd-full": (FALSE, "doctor on b finds nothing critical"),
+    "follower-link-cut": (SILENT, "ok-to-stop on a approves an outage"),
+    "majority-lost": (FALSE, "which run and are reachable"),
+    "crash-loop": (SILENT, "status on "),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", OLD_ERRORS)
+def test_judge_finds_the_errors_of_an_earlier_release(name, tmp_path_factory):
+    verdict, reason = OLD_ERRORS[name]
+    package = releases.unpack(releases.RELEASE_0_6, tmp_path_factory.getbasetemp())
+    assert reason in drill(name, package, verdict)[1]

@@ -123,6 +123,7 @@ DRILL = {
         lambda hosts: hosts.kill("web-2", "web-3"), nothing, {"quorum: coord"}, None, "coord recover"
     ),
 }
+IN_CI = "dead host", "wrong secret", "empty disk", "full disk and dead host", "hung holder"
 HEALTHY = Event(nothing, nothing, set(), 1)
 
 
@@ -191,8 +192,9 @@ def check_client(hosts, event):
 
 
 @pytest.mark.parametrize("thresholds", ["short", *slow("default")])
-@pytest.mark.parametrize("event", DRILL.values(), ids=DRILL)
-def test_every_route_reports_the_event_until_it_is_repaired(event, thresholds, monkeypatch):
+@pytest.mark.parametrize("title", [*IN_CI, *slow(*(name for name in DRILL if name not in IN_CI))])
+def test_every_route_reports_the_event_until_it_is_repaired(title, thresholds, monkeypatch):
+    event = DRILL[title]
     if thresholds == "short":  # as in host.py, for the commands that are clients
         monkeypatch.setattr(work, "LONG_WAIT_SECONDS", 3.0)
         monkeypatch.setattr(work, "VACANT_SECONDS", 1.0)

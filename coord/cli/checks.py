@@ -266,7 +266,8 @@ def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
         times = sorted(sync_times(existing_parent(setup.data_dir), seconds))
     except OSError as error:
         problem = f"{setup.data_dir} cannot be written: {error.strerror}"
-        return Finding("disk", ERROR, problem, why, "Check the permissions, the mount options and the free space."), 0.0
+        fix = "Check the disk, the permissions, the mount options and the free space."
+        return Finding("disk", ERROR, problem, why, fix), 0.0
     most = times[math.ceil(0.99 * len(times)) - 1]
     found = f"fsync latency over {len(times)} writes: p99 {ms(most)}, max {ms(times[-1])}"
     stall = setup.options.disk_stall_timeout

@@ -6,11 +6,13 @@ Every measurement has a time limit and cleans up after itself. `coord.cli.checks
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from functools import partial
 
@@ -29,13 +31,30 @@ _SYNCED_BYTES, _SYNCS = 512, 300
 #: Polling intervals, in seconds, for the clock and for a member.
 _WAKE_SECONDS, _POLL_SECONDS = 0.01, 0.05
 _QUERIES = 10
+_HUNG_SECONDS = 20.0
 
 
 def sync_times(directory: str, seconds: float) -> list[float]:
     """Return the fsync latencies of a series of test writes in `directory`.
 
-    Stops after `seconds`, but makes at least one write. May raise OSError.
+    Stops after `seconds`, but makes at least one write. Raises OSError if a write fails or hangs.
     """
+    outcome: Future[list[float]] = Future()
+
+    def measure() -> None:
+        try:
+            outcome.set_result(_time_syncs(directory, seconds))
+        except Exception as error:
+            outcome.set_exception(error)
+
+    # A sync cannot be interrupted, and an executor's thread would delay the exit.
+    threading.Thread(target=measure, name="coord-doctor-disk", daemon=True).start()
+    if not wait([outcome], seconds + _HUNG_SECONDS).done:
+        raise OSError(errno.ETIMEDOUT, f"the disk has not completed a test write within {_HUNG_SECONDS:g} s")
+    return outcome.result()
+
+
+def _time_syncs(directory: str, seconds: float) -> list[float]:
     files = OsFiles()
     # The file needs a name, because some file systems do not sync unlinked files. If this process is killed and leaves
     # the file behind, a member ignores it, because its name starts with the name of the identity file.

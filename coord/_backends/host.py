@@ -127,6 +127,7 @@ class HostMember(MemberBackend):
         replica.counters.first_leader_counts = False
         replica.service.notices.channel_of = loop.transport.worker_connection
         replica.service.readiness = partial(why_not_accepting, loop)
+        replica.survey.has_workers = True
         # A deployment that drops an election also restarts this member.
         for election, active_at in MetricsDirectory(directory.path).elections():
             replica.vacancies.remember(election, active_at)

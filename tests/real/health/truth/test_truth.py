@@ -14,7 +14,10 @@ from support.checkout import ROOT
 from support.slow import slow
 from support.waiting import LONG_WAIT, until
 
-pytestmark = pytest.mark.skipif(not os.path.exists("/proc/self/ns"), reason="platform: the drill needs Linux")
+pytestmark = [
+    pytest.mark.alone,  # a starved machine would add faults of its own
+    pytest.mark.skipif(not os.path.exists("/proc/self/ns"), reason="platform: the drill needs Linux"),
+]
 
 #: One fault for each way to be wrong: asking only the local member, only reading, counting only the Raft leader's
 #: links, blaming members that were not asked, and forgetting intermittent faults.

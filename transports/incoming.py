@@ -316,6 +316,25 @@ class IncomingConnections:
         """Lend a duplicate of the socket, which stays valid even if libzmq closes the original. May raise OSError."""
         return borrowed(fd, self._spare, self._statm)
 
+    def bytes_from(self, host: str) -> dict[int, int]:
+        """Return the bytes read from each TCP connection of another machine, by the connection's number.
+
+        `host` is the machine's IP address. The counts include incomplete frames, and are 0 except on Linux.
+        """
+        counts = {}
+        for fd, incoming in self._connections.items():
+            if not incoming.is_unix and self._remote_host(fd) == host:
+                counts[incoming.number] = self._bytes_read(fd, is_unix=False)
+        return counts
+
+    def _remote_host(self, fd: int) -> str | None:
+        """Return the peer's IP address, or None if it equals the local address or the connection has ended."""
+        with contextlib.suppress(OSError), self._opened(fd) as connection:
+            peer = connection.getpeername()
+            if isinstance(peer, tuple) and peer[0] != connection.getsockname()[0]:
+                return str(peer[0]).removeprefix("::ffff:")
+        return None
+
     def _bytes_read(self, fd: int, is_unix: bool) -> int:
         """Return the number of bytes that libzmq has read from a TCP connection.
 

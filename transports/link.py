@@ -198,8 +198,8 @@ class Link:
             self._pause_check.run_timers(now)
         self._update_due()
 
-    def check_paused(self, timeout: float) -> None:
-        """Check whether the peer is paused, as in `Transport.check_paused`.
+    def check_paused(self, timeout: float, bytes_from: Callable[[Target], dict[int, int]]) -> None:
+        """Check whether the peer is paused, as in `Transport.check_paused`. See `PauseCheck` for `bytes_from`.
 
         Only a target where the peer was reached before is checked, because silence elsewhere proves nothing. The link
         need not be connected, because libzmq drops a connection after a few seconds of silence.
@@ -214,6 +214,7 @@ class Link:
             clock=self._services.clock,
             planned=self._update_due,
             report=lambda why: self._services.report(PeerEvent(PAUSED, self.peer, why)),
+            bytes_from=bytes_from,
         )
         self._update_due()
 

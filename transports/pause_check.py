@@ -5,6 +5,9 @@ CPU-bound process therefore responds within milliseconds. A paused process never
 the connection. If the kernel does not respond either, the whole machine is paused or unreachable. That takes longer to
 detect, because it looks the same as packet loss.
 
+On a congested link, the responses wait behind a large frame or are dropped. Silence therefore does not count while bulk
+data is arriving from the peer's machine.
+
 Any other result is inconclusive, as is silence while this thread was itself delayed. A busy process with no free file
 descriptors sends no greeting and appears paused, so the result is only a hint.
 """
@@ -27,6 +30,8 @@ from coord.transports.probe import Greeting
 REDIAL, UNANSWERED, LATE = 0.5, 3.0, 0.5
 #: The maximum number of times that the check restarts because this thread was delayed.
 RESTARTS_MAX = 3
+#: One full TCP segment exceeds this, but the pings and renewals of another process on the peer's machine do not.
+SEGMENT_BYTES = 1000
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -52,11 +57,13 @@ class PauseCheck:
         clock: Callable[[], float],
         planned: Callable[[], None],
         report: Callable[[str], None],
+        bytes_from: Callable[[Target], dict[int, int]],
     ) -> None:
         """Start the check.
 
         The peer has `timeout` seconds plus one round trip to send its greeting. The `planned` callback is called
-        whenever a poller callback changes the `due` attribute.
+        whenever a poller callback changes the `due` attribute. `bytes_from` returns the bytes received so far on each
+        connection from the target's machine.
         """
         self._target, self._timeout = target, timeout
         self._poller, self._clock, self._planned, self._report = poller, clock, planned, report
@@ -64,6 +71,8 @@ class PauseCheck:
         #: When `run_timers` has something to do.
         self.due = math.inf
         self._restarts = 0
+        self._bytes_from = bytes_from
+        self._bytes_at_start = bytes_from(target)
         self._start(clock())
 
     def run_timers(self, now: float) -> None:
@@ -91,7 +100,9 @@ class PauseCheck:
 
     def _end(self, answer: str) -> None:
         self.close()
-        self._report(answer)
+        counts = self._bytes_from(self._target)
+        if all(counts.get(number, 0) - before < SEGMENT_BYTES for number, before in self._bytes_at_start.items()):
+            self._report(answer)
 
     def _start(self, now: float) -> None:
         self._unanswered_at = now + UNANSWERED * self._timeout

@@ -536,7 +536,12 @@ class ZeroMQTransport:
 
     def check_paused(self, peer: str, timeout: float) -> None:
         if (link := self._links.get(peer)) is not None:
-            link.check_paused(timeout)
+            link.check_paused(timeout, self._bytes_from)
+
+    def _bytes_from(self, target: Target) -> dict[int, int]:
+        if self._incoming is None or not isinstance(target.sockaddr, tuple):
+            return {}
+        return self._incoming.bytes_from(target.sockaddr[0])
 
     def wake(self) -> None:
         if self._poller is not None:

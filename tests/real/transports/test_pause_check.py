@@ -31,9 +31,16 @@ class ManualCheck:
         self.now = 100.0
         self.reports: list[str] = []
         self.planned = 0
+        self.received = 50_000
         self.poller = Poller()
         self.check = PauseCheck(
-            target, 1.0, poller=self.poller, clock=lambda: self.now, planned=self._plan, report=self.reports.append
+            target,
+            1.0,
+            poller=self.poller,
+            clock=lambda: self.now,
+            planned=self._plan,
+            report=self.reports.append,
+            bytes_from=lambda target: {1: self.received},
         )
 
     def _plan(self) -> None:
@@ -167,6 +174,16 @@ def test_a_machine_that_does_not_answer_is_given_more_time(monkeypatch: pytest.M
     assert not check.reports and Unanswered.made == steps
     check.advance(REDIAL)
     assert check.reports == [UNREACHABLE] and check.finished
+
+
+@pytest.mark.parametrize(("received", "reports"), [(200, [PROCESS_PAUSED]), (1400, [])])
+def test_silence_does_not_count_while_bulk_data_arrives(listener: socket.socket, received: int, reports: list) -> None:
+    check = ManualCheck(target_of(listener))
+    check.poll()
+    check.received += received
+    while not check.finished:
+        check.advance(REDIAL)
+    assert check.reports == reports
 
 
 def test_a_refusal_is_left_to_others(tmp_path: Path) -> None:

@@ -322,6 +322,8 @@ class Outbox:
         #: The number of entries in `_sent` that are in flight, and their size.
         self._in_flight = 0
         self._bytes_in_flight = 0
+        #: The receiver has rejected the entries in flight, so a retry need not allow for a slow link.
+        self.is_rejected = False
         #: When to send `_sent` again. Only the leader's progress postpones this. New entries must not: the leader
         #: rejects everything after a gap, so steady writes would prevent the retry forever.
         self._retry_at = float("inf")
@@ -353,6 +355,7 @@ class Outbox:
         self._taken = 0
         self._in_flight = 0
         self._bytes_in_flight = 0
+        self.is_rejected = False
         self._retry_at = float("inf")
 
     def local(self, propose: Callable[[list[bytes]], int]) -> None:
@@ -368,6 +371,7 @@ class Outbox:
         if now >= self.deadline():
             self._in_flight = 0
             self._bytes_in_flight = 0
+            self.is_rejected = False
         if not self._waiting and self._in_flight == len(self._sent):
             return None
         number = self._taken + self._in_flight
@@ -390,6 +394,10 @@ class Outbox:
             self._in_flight += 1
             self._bytes_in_flight += len(entry)
         return (self._stream, number, fresh) if fresh else None
+
+    def probe(self) -> tuple[int, int, list[bytes]]:
+        """Return a message without entries, like `remote`. The response shows whether the receiver has lost any."""
+        return self._stream, self._taken, []
 
     def _peek(self) -> bytes | None:
         """Return the next entry that is not in flight, or None if there is none or too many are."""
@@ -424,7 +432,7 @@ class Outbox:
 
     def deadline(self) -> float:
         """Return when the entries in flight count as lost."""
-        is_bulk = self.window is not None and self._bytes_in_flight >= BULK_BYTES
+        is_bulk = self.window is not None and self._bytes_in_flight >= BULK_BYTES and not self.is_rejected
         return self._retry_at + _BULK_RETRIES_SKIPPED * self._retry_after if is_bulk else self._retry_at
 
     def _take(self) -> list[bytes]:

@@ -15,15 +15,18 @@ from coord._consensus.security.keys import Keys
 from coord._consensus.wire.client_codec import decode_from_member, encode
 from coord._consensus.wire.client_messages import (
     CLIENT,
+    RECEIPTS,
     Attach,
     AttachResponse,
     ClientMessage,
     CommandResults,
     Hello,
+    HolderUpdate,
     QueryRequest,
     QueryResponse,
     Replies,
     Submit,
+    Unwatch,
     Welcome,
     owner_of,
 )
@@ -95,6 +98,9 @@ class RawClient:
                 self._record(route.decode(), part)
 
     def _record(self, member_name: str, message: Any) -> None:
+        if type(message) is HolderUpdate and message.number > RECEIPTS:
+            self.dialer.send(member_name, encode(self.identity, "", Unwatch(message.number)))
+            return
         self.received.append((member_name, message))
         if type(message) in (Replies, AttachResponse) and message.session == self.session:
             for sequence, reply in message.replies:

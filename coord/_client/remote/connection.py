@@ -143,6 +143,8 @@ class MemberConnection:
         self._was_lagging = False
         #: The newest config revision in a ping response: from the attached member, and from any member.
         self._member_revision = self._pinged_revision = 0
+        #: Log indexes that the attached member had applied at the last two renewals, oldest first.
+        self._recent_indexes = 0, 0
 
     def age(self, now: float) -> float:
         """Return the maximum staleness of a query sent now, in seconds. Thread-safe."""
@@ -337,6 +339,10 @@ class MemberConnection:
             if not message.leader:
                 selector.failed(address, f"{sender.name!r} does not know of a leader either", now)
                 return
+            if message.index < self._recent_indexes[0]:
+                # The session would not be renewed until that member has caught up, which takes long on a slow link.
+                selector.failed(address, f"{sender.name!r} is behind {self.member_name!r}", now)
+                return
             if selector.member_unhealthy:
                 behind = f"{self.member_name!r} is lagging behind the group"
                 unacknowledged = f"no session renewal sent through {self.member_name!r} was acknowledged"
@@ -361,6 +367,7 @@ class MemberConnection:
             _log.warning("%s: %s", self.identity.name, closed_warning(to))
         self._ping_at, self._renewals_sent, self._member_age, self._spares_ping = now, 0, 0, False
         self._member_revision = 0
+        self._recent_indexes = message.index, message.index
         if self.process is not None:
             self.send(Alive(*self.process))
         self._owner.on_connected()
@@ -387,6 +394,8 @@ class MemberConnection:
 
     def on_renewed(self, message: Renewed) -> None:
         """Handle a renewal response, which shows that the attached member can reach the leader."""
+        previous = self._recent_indexes[1]
+        self._recent_indexes = previous, max(previous, self._owner.seen.value)
         number, sent_at = self._last_renewal
         if isinstance(message, RenewedWithAge) and message.number == number:
             self._record_age(sent_at, message.age)

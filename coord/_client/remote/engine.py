@@ -27,6 +27,7 @@ from coord._client.remote.subscriptions import Subscriptions
 from coord._client.session import OwnSession
 from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.lock_table import LockEvent
+from coord._consensus.raft.send_window import BULK_BYTES, SendWindow
 from coord._consensus.wire.client_messages import (
     BYTES,
     DRAIN,
@@ -63,7 +64,7 @@ from coord.transports.base import UP, Arrival, PeerEvent
 _BEHIND_MAX = 1000
 #: The maximum number of Submit messages sent in one batch.
 _SUBMITS = 4
-#: After this many Attach messages in a row that brought no missing reply, everything is sent again.
+#: After this many Attach messages in a row that brought no missing reply, the member may have lost the commands.
 _FRUITLESS_MAX = 3
 #: An inline call that takes longer than this means that its caller is paused, for example in a signal handler. The loop
 #: then takes over the write, because the session's window would otherwise fill up.
@@ -304,6 +305,7 @@ class Remote(EngineBase):
             self.subscriptions.shed(message, self.now)
         elif message.what == SUBMIT or message.reason == BYTES:
             self._hold_until = until
+            self.outbox.is_rejected = True
 
     def _on_leader(self, message: LeaderUpdate) -> None:
         self.connection.learn(message.name, message.members)
@@ -312,6 +314,7 @@ class Remote(EngineBase):
         if not message.accepting:
             self.shed_reason = "max_client_bytes or max_clients_bytes"
             self._hold_until = self.now + self._pause
+            self.outbox.is_rejected = True
         if not self.outbox.taken(message.stream, message.expected, self.now):
             self.restart_outbox()
 
@@ -378,10 +381,17 @@ class Remote(EngineBase):
     # Attaching the session to a member.
 
     def on_connected(self) -> None:
+        is_remote = self.connection.selector.is_attached_remotely
+        self.outbox.window = SendWindow(self.options.election_timeout[0]) if is_remote else None
         self._attach()
 
     def may_move(self, index: int) -> bool:
-        return index + _BEHIND_MAX >= self.seen.value and not self.queries.cannot_move
+        has_caught_up = index + _BEHIND_MAX >= self.seen.value
+        return has_caught_up and not self.queries.cannot_move and not self._has_bulk_commands()
+
+    def _has_bulk_commands(self) -> bool:
+        """Return whether the unanswered commands are costly to resend. The group would replicate both copies."""
+        return sum(len(proposal.entry) for proposal in self.numbering.unanswered()) >= BULK_BYTES
 
     def on_disconnected(self) -> None:
         self.member_changed()
@@ -466,8 +476,15 @@ class Remote(EngineBase):
         else:
             self._fruitless += 1
             if self._fruitless % _FRUITLESS_MAX == 0:
-                # The member lost commands that it had accepted, and the message that reported the loss was dropped.
-                self.restart_outbox()
+                self._recover_commands()
+
+    def _recover_commands(self) -> None:
+        """Handle the case that the member has lost accepted commands, and its report of the loss was dropped."""
+        if self._has_bulk_commands():
+            # They are more likely to be waiting for a slow link.
+            self.connection.send(Submit(*self.outbox.probe()))
+        else:
+            self.restart_outbox()
 
     def _settle(self, sequence: int, reply: replies.Reply, *, sure: bool) -> None:
         """Handle the reply to a command.

@@ -21,9 +21,13 @@ from collections.abc import Callable, Iterable, Sequence
 
 from coord._consensus.wire.client_messages import Declined
 from coord._platform.dns import DnsAnswer
+from coord.errors import ConfigurationError
+from coord.transports.address import is_local
 
 #: Seconds after which the next address is dialled too, and how long each may take to answer with Welcome.
 STAGGER, WELCOME_TIMEOUT = 0.15, 1.5
+#: The timeout for another machine. TCP, the CURVE handshake and Hello need six round trips, of up to 0.5 s under load.
+REMOTE_WELCOME_TIMEOUT = 3.0
 #: Seconds after which Hello is sent again.
 HELLO_RETRY_SECONDS = 0.5
 #: The initial and maximum backoff after a failed round, in seconds.
@@ -117,7 +121,8 @@ class MemberSelector:
             self.why = {address: self.why[address] for address in self.addresses() if address in self.why}
             self._round = deque(self._ordered())
         if self._round:
-            self.dialled[self._round.popleft()] = [now, now + WELCOME_TIMEOUT]
+            address = self._round.popleft()
+            self.dialled[address] = [now, now + (REMOTE_WELCOME_TIMEOUT if _is_remote(address) else WELCOME_TIMEOUT)]
             self._next_at = now + STAGGER
         elif not self.dialled:
             self._wait(now)
@@ -201,6 +206,11 @@ class MemberSelector:
             self._round = deque([first, *(other for other in self._ordered() if other != first)])
 
     @property
+    def is_attached_remotely(self) -> bool:
+        """Whether the attached member may be on another machine."""
+        return self.attached_address is not None and _is_remote(self.attached_address)
+
+    @property
     def on_fallback(self) -> bool:
         """Whether the client is attached to a member other than its preferred member."""
         return self.attached_address is not None and self._preferred not in (None, self.attached_address)
@@ -244,7 +254,8 @@ class MemberSelector:
 
     def report(self) -> str:
         """List the addresses and why each one failed, for use in error messages."""
-        parts = [f"{address}: {self.why.get(address, 'not tried yet')}" for address in self.addresses()]
+        why = dict.fromkeys(self.dialled, NO_ANSWER) | self.why
+        parts = [f"{address}: {why.get(address, 'not tried yet')}" for address in self.addresses()]
         if self._dns is not None and len(parts) > _REPORTED_MAX:
             parts[_REPORTED_MAX:] = [f"and {len(parts) - _REPORTED_MAX} more"]
         return "; ".join(filter(None, (self._dns_error, *parts)))
@@ -267,3 +278,10 @@ class MemberSelector:
             return address == self._last, address != leader, remote, address != self._preferred, address not in known
 
         return sorted(addresses, key=rank)
+
+
+def _is_remote(address: str) -> bool:
+    try:
+        return not is_local(address)
+    except ConfigurationError:
+        return False  # the transport cannot dial it

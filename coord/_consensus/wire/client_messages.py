@@ -52,6 +52,9 @@ QUERY_TIMEOUT_MS_MAX = 600_000
 #: A QueryRequest for "revision" with a number above this is a ping. Its `min_index` is the revision in the last answer
 #: to one.
 PINGS = 1 << 62
+#: A HolderUpdate with a number above this requests a receipt, which is an Unwatch with the same number. Clients of
+#: every release respond like that to an unknown subscription, so it needs no protocol version.
+RECEIPTS = 1 << 62
 
 #: The only valid value of `Hello.wants`.
 CLIENT = "client"

@@ -8,8 +8,18 @@ from collections.abc import Callable
 from coord._consensus.machine import replies
 from coord._consensus.security.permissions import Permissions
 from coord._consensus.wire.client_codec import encode
-from coord._consensus.wire.client_messages import REASONS, Attach, Busy, ClientMessage, Replies
+from coord._consensus.wire.client_messages import (
+    PAGE_BYTES,
+    REASONS,
+    Attach,
+    Busy,
+    ClientMessage,
+    QueryResponse,
+    Replies,
+    WatchUpdate,
+)
 from coord._consensus.wire.frame import Identity
+from coord._member.clients.downlink import Downlink
 from coord._member.clients.inline_calls import PendingInlineCall
 from coord._member.state import ReplicaState
 from coord._platform.processes import ProcessIdentity
@@ -29,6 +39,7 @@ class AttachedClient:
     __slots__ = (
         "attach",
         "bytes",
+        "downlink",
         "last_contact",
         "in_flight",
         "incarnation",
@@ -52,6 +63,7 @@ class AttachedClient:
         "version",
         "awaits_window",
         "watches",
+        "watches_go_first",
         "welcome_fingerprint",
     )
 
@@ -98,11 +110,19 @@ class AttachedClient:
         self.pinged_revision = 0
         #: The number of the client's pending queries.
         self.queries = 0
-        #: Numbers of its watches and observations.
-        self.watches: set[int] = set()
+        #: Numbers of its watches and observations, in the order in which they get room in the window.
+        self.watches: dict[int, None] = {}
         #: Unacknowledged bytes sent for these watches, and whether more data is waiting for the window to open.
         self.unacked_bytes = 0
         self.awaits_window = False
+        #: Flow control for bulk data. It is None if the connection is known not to cross a network.
+        self.downlink: Downlink | None = None
+        #: Whether watches are served before queries when the downlink next has room.
+        self.watches_go_first = False
+
+    def page_bytes(self, now: float) -> int:
+        """Return the size of the next page of keys or changes, or 0 if bulk data must wait for a receipt."""
+        return PAGE_BYTES if self.downlink is None else min(PAGE_BYTES, self.downlink.room(now))
 
 
 class Connections:
@@ -144,6 +164,10 @@ class Connections:
         sent = replica.reply(route, frame)
         if not sent:
             self.shed["unsent"] += 1
+        elif (downlink := client.downlink) is not None and isinstance(message, (QueryResponse, WatchUpdate)):
+            downlink.record_sent(len(frame), message.number if isinstance(message, QueryResponse) else None)
+            if downlink.needs_receipt:
+                self.send(client, downlink.request_receipt())
         return sent
 
     def refuse(self, client: AttachedClient, what: str, number: int, reason: str) -> None:

@@ -67,6 +67,8 @@ _CALL_TIMEOUT_FRACTION = 0.8
 _READS = frozenset(
     ("revision", "get", "count", "range", "job_records", "lock", "locks", "leader", "hold", "pins", "sessions")
 )
+#: Queries whose responses can be large, and which therefore wait for room in the client's `Downlink`.
+_BULK_READS = frozenset(("get", "range", "job_records", "locks", "sessions"))
 _GROUP_CHANGES = ("change", "transfer")
 #: The protocol version of 0.4.0, the only release that needs `HoldRecord.alias` to recognize a running job.
 _ALIAS_VERSION = 5
@@ -123,6 +125,8 @@ class QueryService:
         self._waiting: list[tuple[int, int, _Pending]] = []
         #: Reads that wait while the member is loading its first data.
         self._held: dict[_Pending, None] = {}
+        #: By client, the reads that wait for room in its `Downlink`, oldest first.
+        self._throttled: dict[AttachedClient, dict[_Pending, None]] = {}
         self._tickets = count()
         self._calls = RegisterCalls()
         #: The keys of the last "job_records" query by its arguments, if it has further pages.
@@ -140,6 +144,8 @@ class QueryService:
         place = (client.route, message.number)
         if place in self._pending:
             return  # a duplicate of a pending query, which is answered only once
+        if client.downlink is not None and client.downlink.is_delivering_response(message.number):
+            return
         if self.is_draining and message.number == DRAIN:
             self._undrained.discard(client)
             return
@@ -210,6 +216,14 @@ class QueryService:
             for pending in list(self._held):
                 self._try(pending)
 
+    def resume(self, client: AttachedClient) -> None:
+        """Answer the client's throttled reads, as far as its `Downlink` has room."""
+        throttled = self._throttled.get(client)
+        while throttled and client.page_bytes(self._replica.now):
+            pending = next(iter(throttled))
+            del throttled[pending]
+            self._try(pending)
+
     def is_busy(self) -> bool:
         return bool(self._pending)
 
@@ -230,6 +244,7 @@ class QueryService:
     def forget(self, client: AttachedClient) -> None:
         """Drop the queries of a disconnected client."""
         self._undrained.discard(client)
+        self._throttled.pop(client, None)
         for place, pending in list(self._pending.items()):
             if pending.client is client:
                 self._end(place, pending)
@@ -251,6 +266,9 @@ class QueryService:
         is_plain_read = query.name.removeprefix(TRACKED) in _READS and query.number <= PINGS and not query.linearizable
         if is_plain_read and self._must_hold(pending):
             self._held[pending] = None
+            return
+        if not pending.client.page_bytes(self._replica.now) and query.name.removeprefix(TRACKED) in _BULK_READS:
+            self._throttled.setdefault(pending.client, {})[pending] = None
             return
         answer = _ANSWERS.get(query.name)
         if answer is None:
@@ -276,6 +294,8 @@ class QueryService:
     def _end(self, place: tuple[bytes, int], pending: _Pending) -> None:
         pending.finished = True
         self._held.pop(pending, None)
+        if throttled := self._throttled.get(pending.client):
+            throttled.pop(pending, None)
         if pending.read is not None:
             pending.read.abandoned = True
         if self._pending.get(place) is pending:
@@ -306,7 +326,8 @@ class QueryService:
     def _range(self, pending: _Pending, prefix: object, after: object, revision: object, values: object) -> Reply:
         machine = self._replica.machine
         wanted = _number(revision) or machine.store.revision
-        found = page(self._replica, _text(prefix), _text(after), wanted, values=_flag(values))
+        room = pending.client.page_bytes(self._replica.now)
+        found = page(self._replica, _text(prefix), _text(after), wanted, room, values=_flag(values))
         if found is None:
             return COMPACTED, None
         rows, left = found
@@ -330,7 +351,7 @@ class QueryService:
         if keys is None or not after:
             keys = select(store, _text(prefix))
         rows: list[KeyRow] = []
-        room = PAGE_BYTES
+        room = pending.client.page_bytes(self._replica.now)
         for key in keys[bisect_right(keys, _text(after)) :]:
             if (row := store.row(key)) is None:
                 continue
@@ -595,12 +616,12 @@ def key_row(key: str, row: Row) -> KeyRow:
 
 
 def page(
-    replica: ReplicaState, prefix: str, after: str, revision: int, *, values: bool
+    replica: ReplicaState, prefix: str, after: str, revision: int, room: int, *, values: bool
 ) -> tuple[list[KeyRow], int] | None:
     """Return the next page of keys with `prefix` as of `revision`, and the number of keys that follow the page.
 
-    The keys are sorted, and the page starts after the key `after`. Returns None if `revision` is no longer in the
-    history.
+    The keys are sorted, and the page starts after the key `after`. Only a page with a single key can exceed `room`
+    bytes. Returns None if `revision` is no longer in the history.
 
     Later changes are undone using the history, so the member keeps no state between pages.
     """
@@ -620,7 +641,6 @@ def page(
         near = [key for key in gone if not more or key < names[-1]]
         names, more = sorted([*names, *near]), more + len(gone) - len(near)
     rows: list[KeyRow] = []
-    room = PAGE_BYTES
     for place, key in enumerate(names):
         row = before[key] if key in before else store.row(key)
         if row is None:

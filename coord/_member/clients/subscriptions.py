@@ -95,13 +95,21 @@ class _KeyWatch(_Subscription):
     between `sent` and `scanned`. If `is_current` is set, none changed up to the last published revision either.
     """
 
-    __slots__ = ("is_current", "prefix", "scanned", "sent")
+    __slots__ = ("is_current", "oldest_position", "prefix", "scanned", "sent")
 
     def __init__(self, client: AttachedClient, message: WatchRequest, now: float) -> None:
         super().__init__(client, message.number, now)
         self.prefix = message.prefix
         self.seen = self.sent = self.scanned = message.place
         self.is_current = False
+        #: A position in the client's `Downlink` that is not before the end of the oldest unacknowledged message.
+        self.oldest_position = 0
+
+    @property
+    def is_delivering(self) -> bool:
+        """Whether the oldest unacknowledged message may still be queued on a slow link."""
+        downlink = self.client.downlink
+        return bool(self.in_flight) and downlink is not None and downlink.is_delivering(self.oldest_position)
 
 
 class _LockWatch(_Subscription):
@@ -137,8 +145,8 @@ class SubscriptionService:
         self._held: dict[tuple[bytes, int], Callable[[], None]] = {}
         #: Observations by the lock's name.
         self._by_name: dict[str, dict[_LockWatch, None]] = {}
-        #: The next message by prefix and position. Watches of the same prefix share it until the state changes.
-        self._cache: dict[tuple[str, WatchPosition], _WatchMessage | None] = {}
+        #: The next message by prefix, position and page size. Watches share it until the state changes.
+        self._cache: dict[tuple[str, WatchPosition, int], _WatchMessage | None] = {}
         #: The log index as of which `_cache` is valid.
         self._cache_index = -1
 
@@ -150,6 +158,9 @@ class SubscriptionService:
 
     def watch(self, client: AttachedClient, message: WatchRequest) -> None:
         """Start or restart a watch."""
+        known = self._watches.get((client.route, message.number))
+        if known is not None and known.is_delivering and (known.prefix, known.seen) == (message.prefix, message.place):
+            return
         self._end(client, message.number)
         if client.permissions is not None and client.permissions.denies_watch(message.prefix):
             self._connections.refuse(client, WATCH, message.number, FORBIDDEN)
@@ -159,7 +170,9 @@ class SubscriptionService:
                 self._plan_advance()
             watch = self._watches[client.route, message.number] = _KeyWatch(client, message, self._replica.now)
             self._by_prefix.add(watch.prefix, watch)
-            if not self._feed(watch) and not watch.in_flight:
+            # If the client has requested all keys, an empty message would mean that there are none.
+            wants_all_keys = message.place[2]
+            if not self._feed(watch) and not wants_all_keys:
                 self._send(watch, _WatchMessage([], watch.scanned, 0))
 
     def observe(self, client: AttachedClient, message: Observe) -> None:
@@ -191,15 +204,21 @@ class SubscriptionService:
             self._rewind(watch, message.place)
         if isinstance(watch, _KeyWatch):
             self._feed(watch)
-        if client.awaits_window:
-            client.awaits_window = False
-            self._feed_all(client)
+        self.resume(client)
 
-    def _feed_all(self, client: AttachedClient) -> None:
-        for number in client.watches:
+    def resume(self, client: AttachedClient) -> None:
+        """Send the changes that were waiting for room in the client's window."""
+        if not client.awaits_window:
+            return
+        client.awaits_window = False
+        for number in list(client.watches):
             watch = self._watches.get((client.route, number))
-            if watch is not None:
-                self._feed(watch)
+            if watch is not None and self._feed(watch):
+                # Move it to the end, so that a busy watch does not starve the others.
+                del client.watches[number]
+                client.watches[number] = None
+            if client.awaits_window:
+                break
 
     def unwatch(self, client: AttachedClient, message: Unwatch) -> None:
         """End a watch or observation."""
@@ -215,7 +234,7 @@ class SubscriptionService:
         if len(client.watches) >= WATCHES_MAX:
             self._connections.refuse(client, WATCH, number, WATCHES)
             return False
-        client.watches.add(number)
+        client.watches[number] = None
         if self._status.is_loading(self._replica.now):
             self._held[client.route, number] = retry
             return False
@@ -227,7 +246,7 @@ class SubscriptionService:
                 retry()
 
     def _end(self, client: AttachedClient, number: int) -> None:
-        client.watches.discard(number)
+        client.watches.pop(number, None)
         self._held.pop((client.route, number), None)
         watch = self._watches.pop((client.route, number), None)
         if watch is not None:
@@ -311,7 +330,7 @@ class SubscriptionService:
         now = self._replica.now
         self._release()
         for watch in self._watches.values():
-            if now >= watch.retry_at:
+            if now >= watch.retry_at and not watch.is_delivering:
                 self._back_off(watch)
                 self._rewind(watch, watch.seen)
                 self._feed(watch)
@@ -331,6 +350,8 @@ class SubscriptionService:
     def _set_retry(self, watch: _Subscription) -> None:
         retry_delay = watch.retry_heartbeats * self._replica.options.heartbeat
         watch.retry_at = self._replica.now + retry_delay if watch.in_flight else float("inf")
+        if isinstance(watch, _KeyWatch) and watch.client.downlink is not None:
+            watch.oldest_position = watch.client.downlink.position
 
     # ----------------------------------------------------------------------------------------------------------------
     # Locks.
@@ -375,7 +396,7 @@ class SubscriptionService:
 
     def _has_room(self, watch: _KeyWatch) -> bool:
         client = watch.client
-        if client.unacked_bytes >= self._replica.options.max_client_bytes:
+        if client.unacked_bytes >= self._replica.options.max_client_bytes or not client.page_bytes(self._replica.now):
             client.awaits_window = True
             return False
         in_flight = watch.in_flight
@@ -387,9 +408,9 @@ class SubscriptionService:
         watch.sent = watch.scanned = upto
         watch.in_flight.append((upto, found.size))
         watch.client.unacked_bytes += found.size
+        self._connections.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
         if len(watch.in_flight) == 1:
             self._set_retry(watch)
-        self._connections.send(watch.client, WatchUpdate(watch.number, after, upto, found.rows))
 
     def _clear(self, watch: _KeyWatch) -> None:
         watch.client.unacked_bytes -= sum([size for _, size in watch.in_flight])
@@ -413,49 +434,51 @@ class SubscriptionService:
         if self._cache_index != machine.applied_index or len(self._cache) > _CACHED_MAX:
             self._cache_index = machine.applied_index
             self._cache.clear()
-        cache_key = (watch.prefix, watch.scanned)
+        # Round down to a power of two, so that clients with similar windows share the message.
+        room = 1 << (watch.client.page_bytes(self._replica.now).bit_length() - 1)
+        cache_key = (watch.prefix, watch.scanned, room)
         if cache_key in self._cache:
             found = self._cache[cache_key]
         else:
-            found = self._cache[cache_key] = self._find(watch)
+            found = self._cache[cache_key] = self._find(watch, room)
         if found is None:
             watch.scanned = (max(watch.scanned[0], machine.store.revision), "", False)
         return found
 
-    def _find(self, watch: _KeyWatch) -> _WatchMessage | None:
+    def _find(self, watch: _KeyWatch, room: int) -> _WatchMessage | None:
         machine = self._replica.machine
         revision, key, reset = watch.scanned
         if reset:
-            return self._full_page(watch.prefix, revision, key)
+            return self._full_page(watch.prefix, revision, key, room)
         changes = machine.changes_since(revision - 1 if key else revision)
         if changes is None:
-            return self._full_page(watch.prefix, 0, "")
+            return self._full_page(watch.prefix, 0, "", room)
         prefix = watch.prefix
         wanted = [change for change in changes if change.key.startswith(prefix)] if prefix else changes
         if key:
             wanted = [change for change in wanted if change.revision > revision or change.key > key]
         if not wanted:
             return _WatchMessage([], (revision, "", False), 0) if key else None
-        return _message_of(wanted, max(revision, machine.store.revision))
+        return _message_of(wanted, max(revision, machine.store.revision), room)
 
-    def _full_page(self, prefix: str, revision: int, after: str) -> _WatchMessage:
+    def _full_page(self, prefix: str, revision: int, after: str, room: int) -> _WatchMessage:
         """Return the next page of keys that start with `prefix`, as of `revision`.
 
         If `after` is "" or `revision` is no longer in the history, start over. In that case, return the first page at
         the current revision.
         """
-        found = page(self._replica, prefix, after, revision, values=True) if after else None
+        found = page(self._replica, prefix, after, revision, room, values=True) if after else None
         is_reset = found is None
         if found is None:
             revision = self._replica.machine.store.revision
-            found = page(self._replica, prefix, "", revision, values=True)
+            found = page(self._replica, prefix, "", revision, room, values=True)
             assert found is not None, "the current revision must always be available"
         rows, left = found
         upto = (revision, rows[-1][0], True) if left and rows else (revision, "", False)
         return _WatchMessage(rows, upto, sum([_size(row) for row in rows]), is_reset)
 
 
-def _message_of(changes: list[KeyChange], newest: int) -> _WatchMessage:
+def _message_of(changes: list[KeyChange], newest: int, room: int) -> _WatchMessage:
     """Return a message with as many changes as fit, ordered by revision and then by key."""
     rows: list[KeyRow] = []
     total = 0
@@ -463,7 +486,9 @@ def _message_of(changes: list[KeyChange], newest: int) -> _WatchMessage:
         record = change.record
         row = (change.key, None, change.revision, 0, 0, 0, 0) if record is None else key_row(change.key, record)
         size = _size(row)
-        if rows and (total + size > PAGE_BYTES or len(rows) >= ROWS_MAX):
+        # A small window does not split a transaction that fits into a full page.
+        limit = PAGE_BYTES if rows and rows[-1][2] == change.revision else room
+        if rows and (total + size > limit or len(rows) >= ROWS_MAX):
             last = rows[-1]
             # The revision of the last row may have more changes.
             return _WatchMessage(rows, (last[2], last[0] if change.revision == last[2] else "", False), total)

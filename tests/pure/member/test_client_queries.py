@@ -33,7 +33,9 @@ def test_pages_are_of_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
         left = 1
         replica: Any = SimpleNamespace(machine=machine)
         while left:
-            page = queries.page(replica, prefix, found[-1][0] if found else "", revision, values=True)
+            page = queries.page(
+                replica, prefix, found[-1][0] if found else "", revision, queries.PAGE_BYTES, values=True
+            )
             assert page is not None
             rows, left = page
             found += rows

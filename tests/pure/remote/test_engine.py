@@ -160,8 +160,8 @@ def member(name: str) -> Identity:
     return Identity(name, 5, 1234, 99)
 
 
-def welcome(state: str = ATTACHED, leader: str = "a") -> Welcome:
-    return Welcome(HASH, state, leader, 3, MEMBERS, 1, {}, 1)
+def welcome(state: str = ATTACHED, leader: str = "a", index: int = 1) -> Welcome:
+    return Welcome(HASH, state, leader, 3, MEMBERS, 1, {}, index)
 
 
 def command(entry: bytes) -> tuple[Any, ...]:
@@ -277,7 +277,7 @@ def test_it_leaves_a_member_that_renews_sessions_but_lags() -> None:
     assert harness.remote.connection.selector.attached_address == A and list(harness.peers) == [A, B], (
         "it lets go before there is another"
     )
-    harness.hear(welcome(leader="b"), address=B)
+    harness.hear(welcome(leader="b", index=harness.remote.seen.value), address=B)
     assert (
         harness.remote.connection.selector.attached_address == B
         and "is lagging behind" in harness.remote.connection.selector.report()

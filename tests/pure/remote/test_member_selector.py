@@ -161,3 +161,12 @@ def test_a_client_that_follows_the_leader_has_no_preferred_member() -> None:
         selector.found(address, 0.0)
         assert selector.settled
         selector.lost("gone", 0.0)
+
+
+def test_another_machine_has_time_for_a_handshake_over_a_long_distance() -> None:
+    address = "tcp://far.test:7400"
+    selector = MemberSelector([address], random.Random(0))
+    selector.poll(0.0)
+    selector.poll(6 * 0.4)
+    assert address in selector.dialled and not selector.round_failed
+    assert selector.report() == f"{address}: no answer"

@@ -208,7 +208,7 @@ def test_another_clients_name_over_the_same_connection(three: Group, member: str
     assert client.next(Busy).reason == HELLO
     client.hello(member)
     (served,) = service_of(three, member).clients.values()
-    assert (served.name, served.session, served.watches) == ("other~00000001", 0, set())
+    assert (served.name, served.session, served.watches) == ("other~00000001", 0, {})
     client.identity = own
 
 

@@ -51,8 +51,8 @@ class Site(Surveyed):
 
 
 @contextmanager
-def started(**settings):
-    with coord.testing.Group(virtual=True, **settings) as group:
+def started(members=3):
+    with coord.testing.Group(members=members, virtual=True) as group:
         yield Site(group)
 
 
@@ -98,5 +98,20 @@ def test_a_burst_waits_for_the_link(link, size, writer, slow_hosts):
         site.limit([name] if slow_hosts == "writer" else "abc", link)
         writes = site.write(name, total // size, size)
         site.watch_until(lambda: all(write.done() for write in writes), seconds_for(2 * total, link))
+        assert all(write.result() for write in writes)
+        assert max(site.network.bytes_sent.values()) < 1.5 * total
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("link", [[1, 0.3], [2, 0.3], [4, 0.002]], ids=str)
+@pytest.mark.parametrize("size", [LARGEST, 4_000])
+@pytest.mark.parametrize("writer", ["leader", "follower", "all"])
+def test_a_burst_among_five_members(link, size, writer):
+    total = 1_000_000
+    with started(5) as site:
+        site.limit(site.group.names, link)
+        names = {"leader": [site.leader], "follower": site.followers[:1], "all": site.group.names}[writer]
+        writes = [write for name in names for write in site.write(name, total // size // len(names), size)]
+        site.watch_until(lambda: all(write.done() for write in writes), seconds_for(4 * total, link))
         assert all(write.result() for write in writes)
         assert max(site.network.bytes_sent.values()) < 1.5 * total

@@ -50,7 +50,7 @@ NEWEST = [
 ]
 #: The files that have tests with the marker `oldest`.
 OLDEST = [TESTS / "real/serving/test_servers.py", TESTS / "real/serving/test_start_and_stop.py"]
-ALONE = [TESTS / "real/campaigns", TESTS / "real/promises"]
+ALONE = [TESTS / "real/campaigns", TESTS / "real/promises", TESTS / "real/health/truth"]
 #: For these depths, the only paths that are collected. Importing the others is slow, and may need more modules.
 COLLECTED = {"quick": QUICK, "newest": NEWEST, "oldest": OLDEST, "alone": ALONE}
 

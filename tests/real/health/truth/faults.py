@@ -172,6 +172,14 @@ def drop_hook(group):
         await_write(group, host)
 
 
+def drop_hook_before_snapshot(group):
+    """A command finds the election only until the next snapshot, so judge the state that lasts."""
+    drop_hook(group)
+    with coord.connect(group.settings("a")["COORD_ENDPOINTS"]) as client:
+        for _ in range(80):
+            client.config.put("filler", "x" * 60_000, timeout=60)
+
+
 _NO_STORE = r"unreachable:|(?i:connection refused|cannot reach|cannot connect)"
 _VACANT = {"sign": "no candidate:", "breaks": ("lead",), "part": "elections without a candidate"}
 _HUNG = {"sign": "lock wait:", "breaks": ("lock",), "part": "lock calls that time out"}
@@ -197,7 +205,7 @@ FAULTS = {
     "postgres-down": Fault(OnPostgres, lambda group: group.server.stop(), _NO_STORE, CALLS),
     "postgres-read-only": Fault(OnPostgres, make_read_only, "writes:|unreachable:|read-only", CALLS),
     "postgres-full": Fault(OnSmallPostgres, fill_postgres, "writes:|unreachable:|No space left", CALLS),
-    "postgres-hook-dropped": Fault(OnPostgres, drop_hook, **_VACANT),
+    "postgres-hook-dropped": Fault(OnPostgres, drop_hook_before_snapshot, **_VACANT, verdict=UNCHECKED),
     "postgres-hung-holder": Fault(OnPostgres, marker("bc", "hung-holder"), **_HUNG),
     "etcd-down": Fault(OnEtcd, lambda group: group.etcd.servers[0].kill(), _NO_STORE, CALLS),
     "etcd-full": Fault(OnEtcd, fill_etcd, "writes:|NOSPACE", CALLS),

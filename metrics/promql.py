@@ -10,7 +10,7 @@ from __future__ import annotations
 #: How far before a window `increase` searches for a counter's previous value, in case scrapes were interrupted.
 _MAX_SCRAPE_GAP = "1h"
 #: The kinds of `coord_problem` that are deliberate or usually need no action. The metric has no label for the severity.
-NOTICE_KINDS = ("member behind", "unknown", "delayed", "paused")
+NOTICE_KINDS = ("member behind", "unknown", "delayed", "failed keys", "paused")
 
 
 def per_node(expression: str, *labels: str) -> str:

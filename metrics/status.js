@@ -136,7 +136,7 @@ const problemTone = ({severity}) => severity === "notice" ? "warn" : "bad";
 
 /** Return the link to the row that a problem is about, if the page has that row. */
 function problemLink({kind, name}) {
-  if (kind in TONES && data.jobs?.jobs.some(job => job.name === name)) return link("jobs", name);
+  if ((kind in TONES || kind === "failed keys") && data.jobs?.jobs.some(job => job.name === name)) return link("jobs", name);
   if (data.report.failures?.some(failure => workName(failure) === name)) return link("failures", name);
   if (kind === "quorum") return data.report.members?.length ? link("members") : null;
   const id = {"lock wait": "locks", unserved: "shards", refused: "members", disk: "members", "member down": "members"}[kind];
@@ -215,9 +215,11 @@ function nextRun(job) {
   return job.next !== null && ahead(job.next);
 }
 
+const keysText = ({failed, total}) => `${number(failed)} of ${number(total)} failed in the last hour`;
+
 function jobRow(job) {
   const isOpen = view.open.has(job.name), last = job.runs.at(-1);
-  const remark = job.pause?.reason || job.error || job.running_on && `on ${job.running_on}`;
+  const remark = job.pause?.reason || job.keys?.failed > 0 && `Keys: ${keysText(job.keys)}` || job.error || job.running_on && `on ${job.running_on}`;
   return h("li", {class: "job", "data-key": job.name},
     h("div", {class: "summary"},
       h("div", {class: "name"},
@@ -242,7 +244,8 @@ function jobPanel(job) {
       fact("Retry", job.given_up ? "no attempt is left" : job.retry_at && ahead(job.retry_at)),
       fact("Next run", job.next !== null && !pause && date(job.next)),
       fact("Last success", succeeded ? ago(succeeded) : summary && "none"),
-      fact("Failures in a row", summary?.failures > 0 && toned("bad", number(summary.failures))),
+      fact("Keys", job.keys && keysText(job.keys)),
+      fact("Failures in a row", !job.keys && summary?.failures > 0 && toned("bad", number(summary.failures))),
       fact("Live workers", job.schedule !== null && toned(job.workers ? null : "bad", number(job.workers))),
       fact("Running on", job.running_on),
       pause && [fact("Paused", [ago(pause.since), pause.by && ` by ${pause.by}`]), fact("Reason", pause.reason)]),
@@ -270,7 +273,7 @@ function itemRow({item, state, due, running_on: worker, error}) {
 }
 
 function attemptRow(job, attempt, isExpanded) {
-  const [label, tone] = resultOf(attempt), keyName = job.schedule === null ? "period" : "due time";
+  const [label, tone] = resultOf(attempt), keyName = job.keys ? "key" : job.schedule === null ? "period" : "due time";
   return h("li", {class: "attempt", "data-key": `${attempt.key} ${attempt.number} ${attempt.started}`},
     h("p", {},
       badge(tone, label), ago(attempt.started), toned(null, took(attempt)), toned("dim", `attempt ${attempt.number}`),

@@ -47,9 +47,11 @@ _JOBS_MAX = 1000
 _RELOAD_SECONDS = 60.0
 #: A client first reads the result of another worker's run this many seconds after its start time.
 _RESULT_SECONDS = 1.0
-#: A client reads a schedule set at this interval in seconds, which grows with the items to bound the CPU time.
-_SET_SECONDS = 15.0
-_SET_SECONDS_PER_ITEM = 0.1
+#: A client lists a job at this interval in seconds, which grows with its items or keys to bound the CPU time.
+_LISTING_SECONDS = 15.0
+_LISTING_SECONDS_PER_ITEM = 0.1
+#: With more listed jobs than this, the intervals grow so that the total cost stays the same.
+_LISTINGS_MAX = 10
 #: With more sessions than this, a member does not list them.
 _SESSIONS_MAX = 5000
 
@@ -126,8 +128,8 @@ class ClientReader(WorkerReader):
     """Reads the metrics of a `coord.connect` client.
 
     A client has no copy of the replicated state, so it reports only the job records and schedules that it has read.
-    Only its sets go through `coord._features.jobs.listing`. Listing a job would transfer its history after every run,
-    and needs permissions that the caller of a `once` job may lack.
+    Only its sets and its jobs with `lock_per_key` go through `coord._features.jobs.listing`, because no single record
+    describes them. A listing transfers the job's history, and needs permissions that a job's caller may lack.
     """
 
     def __init__(self, caller: Caller, loop: Loop) -> None:
@@ -139,9 +141,9 @@ class ClientReader(WorkerReader):
         #: By config key, each schedule as it was before its pending run, and when to read the result of that run.
         self._awaited: dict[str, tuple[StoredSchedule, float]] = {}
         self._pauses: dict[str, Pause] = {}
-        #: For each declared set: its last reading, without the items, and when to read it again.
-        self._sets: dict[str, Overview] = {}
-        self._read_set_at: dict[str, float] = {}
+        #: For each job that is listed: its last reading, without the items, and when to read it again.
+        self._listings: dict[str, Overview] = {}
+        self._list_at: dict[str, float] = {}
         self._loaded: set[str] = set()
         self._reload_at = 0.0
         self._executor: Dispatcher | None = None
@@ -154,7 +156,7 @@ class ClientReader(WorkerReader):
         if (caller := self._caller()) is None:
             return
         self._await_results(caller)
-        self._refresh_sets(caller)
+        self._refresh_listings(caller)
         if self._loop.clock() >= self._reload_at:
             # Another process may have resumed a job.
             self._reload_at = self._loop.clock() + _RELOAD_SECONDS
@@ -183,29 +185,36 @@ class ClientReader(WorkerReader):
             awaited[path] = schedule, 0.0 if has_advanced else at
         self._awaited = awaited
 
-    def _refresh_sets(self, caller: Caller) -> None:
+    def _refresh_listings(self, caller: Caller) -> None:
         now = self._loop.clock()
         declared = set(SETS.get(caller))
-        for name in {*self._sets, *self._read_set_at} - declared:
-            self._sets.pop(name, None)
-            self._read_set_at.pop(name, None)
+        declared.update(name for name, lock_per_key in JOB_NAMES.get(caller).copy().items() if lock_per_key)
+        declared.update(name for name, run in self._jobs.items() if run.has_identifier)  # the name may be a function
+        for name in {*self._listings, *self._list_at} - declared:
+            self._listings.pop(name, None)
+            self._list_at.pop(name, None)
         for name in sorted(declared):
-            if now >= self._read_set_at.setdefault(name, now + _SET_SECONDS):
-                self._read_set_at[name] = math.inf
-                self._in_background(partial(self._load_set, CoordinatorStore(caller), name))
+            if now >= self._list_at.setdefault(name, now + _LISTING_SECONDS):
+                self._list_at[name] = math.inf
+                self._in_background(partial(self._list, CoordinatorStore(caller), name))
 
-    def _load_set(self, store: CoordinatorStore, name: str) -> None:
+    def _list(self, store: CoordinatorStore, name: str) -> None:
         seconds = _RELOAD_SECONDS
         try:
             self._load(store, name)
-            overview = overview_of(store, name, runs_of(store, name))
-            self._sets[name] = overview._replace(sets={})
+            runs = runs_of(store, name)
+            overview = overview_of(store, name, runs)
+            self._listings[name] = overview._replace(sets={})
             self.counters.changed()
-            seconds = _SET_SECONDS + _SET_SECONDS_PER_ITEM * sum(len(one.items) for one in overview.sets.values())
+            items = sum(len(one.items) for one in overview.sets.values())
+            keys = len(runs[name].records) if name in runs else 0
+            seconds = (_LISTING_SECONDS + _LISTING_SECONDS_PER_ITEM * (items + keys)) * max(
+                1, len(self._listings) / _LISTINGS_MAX
+            )
         except (CoordError, ValueError) as error:
-            _log.info("Cannot read schedule set %r for the metrics: %s", name, error)
+            _log.info("Cannot list job %r for the metrics: %s", name, error)
         finally:
-            self._read_set_at[name] = self._loop.clock() + seconds
+            self._list_at[name] = self._loop.clock() + seconds
 
     def _load_later(self, caller: Caller, name: str, *paths: str) -> None:
         self._in_background(partial(self._load, CoordinatorStore(caller), name, *paths))
@@ -215,10 +224,10 @@ class ClientReader(WorkerReader):
         self._executor.run(load)
 
     def read(self) -> MetricsReading:
-        jobs = [run.summary for run in list(self._jobs.values())[::-1]]
+        jobs = [run.summary for run in list(self._jobs.values())[::-1] if run.summary.name not in self._listings]
         now, pauses = self._loop.wall_clock(), list(self._pauses.values())
         schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
-        for overview in list(self._sets.values()):
+        for overview in list(self._listings.values()):
             jobs += overview.jobs
             schedules += overview.schedules
         return super().read()._replace(jobs=jobs, schedules=schedules, paused=_paused(pauses, now))

@@ -60,6 +60,8 @@ class StoredRun(NamedTuple):
     earlier: tuple[int, ...]
     #: Whether its latest attempt used `lock_per_key`, and so may continue after later runs have started.
     has_own_lock: bool = False
+    #: Whether the caller also passed the key, which then identifies something like an order instead of a period.
+    has_identifier: bool = False
 
     @property
     def order(self) -> tuple[int, int, float]:
@@ -111,7 +113,9 @@ def read_run(path: str, record: Any, revision: int, created: int = 0, version: i
     earlier = record["earlier"] if summary.state != DONE and isinstance(record.get("earlier"), list) else ()
     failed = tuple(revision_in(one) for one in earlier if isinstance(one, dict) and one.get("state") != DONE)
     has_own_lock = record.get("own_lock") is True
-    return StoredRun(summary, position, created, revision, success if success <= position else 0, failed, has_own_lock)
+    has_identifier = has_own_lock and record.get("explicit") is True
+    success = success if success <= position else 0
+    return StoredRun(summary, position, created, revision, success, failed, has_own_lock, has_identifier)
 
 
 def recent_runs(runs: Sequence[StoredRun]) -> list[StoredRun]:

@@ -27,6 +27,23 @@ _NUMBER_MAX = 10**12
 TEXT_LENGTH_MAX = 256
 
 
+class KeyCounts(NamedTuple):
+    """The results of a job's keys in the last hour. See `coord._records.key_failures`."""
+
+    #: The keys that failed or were interrupted, and are not done.
+    failed: int
+    total: int
+    #: The key that failed most recently, and the first line of its error.
+    last_key: str
+    last_error: str
+
+    def as_json(self) -> dict[str, int]:
+        return {"failed": self.failed, "total": self.total}
+
+    def __str__(self) -> str:
+        return f"{self.failed} of {self.total} failed in the last hour"
+
+
 class JobSummary(NamedTuple):
     """A summary of a job's history and its last run. Times are Unix timestamps from the clock of the worker that ran
     the job."""
@@ -35,6 +52,7 @@ class JobSummary(NamedTuple):
     #: When the last successful run ended; 0.0 if none is known.
     last_success: float
     #: Runs that failed or were interrupted since then. A run in progress does not count.
+    #: With `keys`: the number of failed keys if they make the job count as failing, and otherwise 0.
     failures: int
     #: The period key of the last run.
     key: str
@@ -45,6 +63,8 @@ class JobSummary(NamedTuple):
     began: float
     ended: float | None
     error: str
+    #: Only for a job whose keys are identifiers.
+    keys: KeyCounts | None = None
 
 
 def record_path(name: str, key: str) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator
+from functools import partial
 from itertools import accumulate
 from operator import attrgetter
 from typing import Protocol
@@ -31,6 +32,7 @@ from coord._records.job_state import (
     recent_runs,
 )
 from coord._records.job_summary import INTERRUPTED, RECORDS, RUNNING, JobSummary, record_path
+from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
 from coord._records.names import JOB, job_of_lock
 from coord.errors import UnstorableValue
 
@@ -51,6 +53,7 @@ class _JobBlock:
         self.runs = {name: recent_runs(runs) for name, runs in by_name.items()}
         #: Final for each job that has no records in other blocks.
         self.latest = {name: latest_run(runs) for name, runs in self.runs.items()}
+        self.key_results = {name: results for name, runs in by_name.items() if (results := key_results(runs))}
 
 
 class JobIndex:
@@ -65,6 +68,8 @@ class JobIndex:
         self._scan: Iterator[int] = iter(())
         self._revision = 0
         self._latest: list[StoredRun] = []
+        #: The `latest_results` of each job whose keys are identifiers, as of the last complete scan.
+        self.key_results: dict[str, list[KeyResult]] = {}
 
     def latest_runs(self, *, complete: bool = False) -> list[StoredRun]:
         """Advance the scan unless another thread is already doing so, then return the last complete scan's result.
@@ -102,6 +107,7 @@ class JobIndex:
                 yield len(keys)
             blocks[keys[0]] = block
         if has_changed or len(blocks) != len(self._blocks):
+            self.key_results = _keep_latest_results(blocks.values())
             self._blocks, self._latest = blocks, _merge(blocks.values())
         self._revision = revision  # last, so that an interrupted scan is repeated
 
@@ -132,6 +138,9 @@ def job_summaries(replica: JobMember, now: float, *, complete: bool = False) -> 
         if (holder := holders.pop(run.summary.name, None)) or run.summary.state == RUNNING:
             is_outdated = run.state(holder) == INTERRUPTED and _has_changed(run, replica.machine.store)
             job = job if is_outdated else job_state(run.summary.name, run, holder, now)
+        if job is not None and run.has_identifier:
+            results = replica.job_index.key_results.get(job.name, ())
+            job = with_key_counts(job, results, partial(_is_interrupted, holder, replica.machine.store), now)
         jobs.append(job)
     return list(filter(None, [*(job_state(name, None, holder, now) for name, holder in holders.items()), *jobs]))
 
@@ -152,6 +161,10 @@ def job_holder(hold: HoldRecord, now: int) -> JobHolder:
     return JobHolder(shown(hold.owner), hold.session, hold.token, held, hold.granted)
 
 
+def _is_interrupted(holder: JobHolder | None, store: ConfigStore, run: StoredRun) -> bool:
+    return run.state(holder) == INTERRUPTED and not _has_changed(run, store)
+
+
 def _has_changed(run: StoredRun, store: ConfigStore) -> bool:
     current = store.get(record_path(run.summary.name, run.summary.key))
     return current is None or current.revision != run.revision
@@ -165,6 +178,19 @@ def _decode(path: str, row: bytes | None) -> StoredRun | None:
         return read_run(path, decode_value(value), revision, created, version)
     except UnstorableValue:
         return None
+
+
+def _keep_latest_results(blocks: Collection[_JobBlock]) -> dict[str, list[KeyResult]]:
+    """Return the `latest_results` of each job. Drop the others from the blocks, so that later scans stay cheap."""
+    every: dict[str, list[KeyResult]] = defaultdict(list)
+    for block in blocks:
+        for name, results in block.key_results.items():
+            every[name] += results
+    latest = {name: latest_results(results) for name, results in every.items()}
+    for block in blocks:
+        for name, results in block.key_results.items():
+            results[:] = [one for one in results if one.revision >= latest[name][-1].revision]
+    return latest
 
 
 def _merge(blocks: Collection[_JobBlock]) -> list[StoredRun]:

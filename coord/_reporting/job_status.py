@@ -10,7 +10,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
-from coord._records.job_summary import DONE, FAILED, INTERRUPTED, PAUSED, RUNNING, JobSummary
+from coord._records.job_summary import DONE, FAILED, INTERRUPTED, PAUSED, RUNNING, JobSummary, KeyCounts
 from coord._records.schedule_summary import (
     ScheduleSummary,
     declared_in,
@@ -40,6 +40,11 @@ class JobStatus:
     attempts: list[Attempt] = field(default_factory=list)
     #: Only for a schedule set. Its attempts belong to its items.
     set: SetSummary | None = None
+
+    @property
+    def keys(self) -> KeyCounts | None:
+        """The recent results, if the job's keys are identifiers."""
+        return self.summary.keys if self.summary else None
 
 
 def with_states(
@@ -81,6 +86,8 @@ def _state(job: JobStatus, now: float) -> str:
     if job.set is not None:
         states = (state for state in ("failing", "overdue", RUNNING, "waiting") if job.set.counts[state])
         return next(states, "scheduled" if job.set.items else "idle")
+    if job.summary is not None and job.keys is not None:
+        return "failing" if job.summary.failures else RUNNING if last == RUNNING else "idle"
     if last in (RUNNING, FAILED, INTERRUPTED):
         return RUNNING if last == RUNNING else "failing"
     if job.schedule is None:

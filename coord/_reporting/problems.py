@@ -65,7 +65,7 @@ def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
     if refuses_writes(facts):
         yield Unchecked("work that the refused writes may delay", _NEEDS_WRITES)
     if facts.jobs is None:
-        yield Unchecked("jobs", ("failing", "unserved", "overdue", "paused"))
+        yield Unchecked("jobs", ("failing", "unserved", "overdue", "failed keys", "paused"))
     elif facts.why_outdated:
         yield Unchecked("overdue runs", ("overdue",))
     if facts.failures is None:

@@ -15,7 +15,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import HoldRecord, LockRecord, Timeouts, Waiting
 from coord._consensus.wire.owner_names import shown
 from coord._records.job_pause import active_pauses
-from coord._records.job_summary import RUNNING
+from coord._records.job_summary import RUNNING, JobSummary
 from coord._records.names import ELECTION, election_of_lock, is_shard_lock
 from coord._records.shard_summary import ShardSummary
 from coord._reporting.facts import Facts, report_fields
@@ -100,7 +100,7 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "turns": counters.iterations,
         "lag_bounds": counters.loop_lag.bounds,
         "lag_counts": list(counters.loop_lag.buckets),
-        "jobs": [job._asdict() for job in jobs[:ROWS_MAX]],
+        "jobs": [_job(job) for job in jobs[:ROWS_MAX]],
         "job_count": len(jobs),
         "schedules": [schedule._asdict() for schedule in schedules[:ROWS_MAX]],
         "schedule_count": len(schedules),
@@ -113,6 +113,13 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
         "key_count": len(machine.store),
         "revision": machine.store.revision,
     }
+
+
+def _job(job: JobSummary) -> dict[str, Any]:
+    row = job._asdict()
+    if (keys := row.pop("keys")) is not None:
+        row["keys"] = keys.as_json()
+    return row
 
 
 def _shard_set(summary: ShardSummary) -> ShardSetRow:

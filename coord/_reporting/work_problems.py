@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
-from coord._records.job_summary import PAUSED, RUNNING
+from coord._records.job_summary import PAUSED, RUNNING, KeyCounts
 from coord._records.names import NameKind, item_of, parse_lock, planner_election
 from coord._records.set_summary import SetSummary
 from coord._records.work import Work, description_of
@@ -125,6 +125,8 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
         return Problem(PAUSED, subject, text, "`coord job resume` ends the pause.", NOTICE)
     if job.set is not None and job.set.troubled and state != "unserved":
         return _of_set(job.set, backend, is_served=bool(job.workers))
+    if run is not None and run.keys is not None:
+        return _of_keys(subject, run.keys, run.failures)
     # A job still counts as failing during its retry.
     if run is not None and (state == "failing" or (state == RUNNING and run.failures)):
         count = f"The last {run.failures} attempts failed" if run.failures > 1 else "The last attempt failed"
@@ -153,6 +155,17 @@ def _of_set(summary: SetSummary, backend: BackendName, *, is_served: bool) -> Pr
     if counts["overdue"]:
         remedy += f" If runs hang, {_how_to_cancel(backend)}. If they wait too long for a slot, raise `max_running`."
     return Problem(worst.state, Subject("job", summary.name), text, remedy)
+
+
+def _of_keys(subject: Subject, keys: KeyCounts, failures: int) -> Problem | None:
+    if not failures and not keys.failed:
+        return None
+    text = f"The last {failures} keys failed" if failures > keys.failed else f"Keys: {keys}"
+    text += f", most recently {keys.last_key!r}" + (f": {keys.last_error}" if keys.last_error else ".")
+    remedy = "`coord once ls` lists the keys. To repeat one, call the job with that key."
+    if failures:
+        return Problem("failing", subject, text, remedy)
+    return Problem("failed keys", subject, text, remedy, NOTICE)
 
 
 def _how_to_cancel(backend: BackendName) -> str:

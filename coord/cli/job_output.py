@@ -33,6 +33,7 @@ def as_json(name: str, job: JobStatus, attempts_max: int | None = None) -> dict[
         "workers": job.workers,
         "attempts": [attempt._asdict() for attempt in job.attempts[:attempts_max]],
         **({"set": job.set.counts} if job.set else {}),
+        **({"keys": job.keys.as_json()} if job.keys else {}),
     }
 
 
@@ -49,6 +50,10 @@ def job_table(jobs: dict[str, JobStatus]) -> list[str]:
         header = *header, "ITEMS"
         for row, job in zip(rows, jobs.values(), strict=True):
             row.append(counts_text(job.set) if job.set else "-")
+    if any(job.keys and job.keys.failed for job in jobs.values()):
+        header = *header, "KEYS"
+        for row, job in zip(rows, jobs.values(), strict=True):
+            row.append(str(job.keys or "-"))
     return table(header, rows, frozenset(("TOOK", "WORKERS")), lambda row: _COLOURS.get(row[1], ""))
 
 
@@ -69,7 +74,10 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
         yield f"schedule:  {when}"
         yield f"next:      {_next_due(job)}"
         yield f"workers:   {', '.join(job.workers) or 'none'}"
-    if is_given_up(job):
+    if job.keys is not None:
+        yield f"keys:      {job.keys}"
+        yield "retry:     only if the application calls the job with the same key"
+    elif is_given_up(job):
         yield "retry:     no attempt is left"
     elif job.state == "failing" and is_extra_run(job):
         yield "retry:     none, because the run was manual"

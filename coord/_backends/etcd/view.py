@@ -313,6 +313,15 @@ class EtcdReader:
             for pair in self._scan(prefix, keys_only=False)[1]
         ]
 
+    def last_written(self, prefix: str, limit: int) -> list[tuple[str, KeyRecord]]:
+        """Return the `limit` most recently written records of `range`. Raises QuotaExceeded if they are too large."""
+        if not is_valid_key_text(prefix):
+            return []
+        request = {**kv.under(self._layout.key(prefix)), "sort_target": "MOD", "sort_order": "DESCEND", "limit": limit}
+        with self._reading() as deadline:
+            pairs = kv.pairs_of(self._gateway.call("kv/range", request, deadline))
+        return sorted((self._layout.name(pair.key), record_of(pair)) for pair in pairs)
+
     def keys(self, prefix: str = "") -> list[str]:
         return [self._layout.name(pair.key) for pair in self._scan(prefix, keys_only=True)[1]]
 

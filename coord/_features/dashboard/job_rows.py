@@ -35,7 +35,7 @@ def is_extra_run(job: JobStatus) -> bool:
 
 def is_given_up(job: JobStatus) -> bool:
     """Return whether the job's latest attempt was unsuccessful, and the last that its `attempts` option allows."""
-    return job.state == "failing" and any(attempt.is_last for attempt in job.attempts[:1])
+    return job.state == "failing" and job.keys is None and any(attempt.is_last for attempt in job.attempts[:1])
 
 
 def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
@@ -57,6 +57,7 @@ def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
         "error": last_error(job),
         "runs": [_run(attempt, now) for attempt in reversed(job.attempts)],
         **({"set": job.set.counts} if job.set else {}),
+        **({"keys": job.keys.as_json()} if job.keys else {}),
     }
 
 

@@ -17,6 +17,7 @@ from coord._features.jobs.selection import select_records
 from coord._records.job_attempts import PlacedAttempt, newest_first, placed_attempts
 from coord._records.job_state import StoredRun, read_run, recent_runs
 from coord._records.job_summary import RECORDS, RUNNING
+from coord._records.key_failures import KeyResult, key_results
 from coord._reporting.job_status import JobStatus
 
 #: The number of attempts that are listed for each job.
@@ -31,6 +32,7 @@ class _History(NamedTuple):
     current: list[tuple[str, StoredRun]]
     #: The latest attempts of the other runs.
     older: list[PlacedAttempt]
+    older_keys: list[KeyResult]
 
 
 class HistoryCache:
@@ -56,7 +58,10 @@ class HistoryCache:
             if run is not None:
                 by_job[run.summary.name][key] = run
         self._histories = {name: self._history(name, runs, rows) for name, runs in by_job.items()}
-        return {name: JobRuns(_records(one.current, rows), None, one.older) for name, one in self._histories.items()}
+        return {
+            name: JobRuns(_records(one.current, rows), None, one.older, one.older_keys)
+            for name, one in self._histories.items()
+        }
 
     def _decode(self, key: str, record: KeyRecord) -> tuple[int, StoredRun | None]:
         if (known := self._runs.get(key)) is not None and known[0] == record.revision:
@@ -70,11 +75,12 @@ class HistoryCache:
         if (known := self._histories.get(name)) is not None and known.revisions == revisions:
             return known
         latest = set(sorted(runs.values(), key=attrgetter("order"))[-ATTEMPTS_MAX:])
-        parallel = [run for run in latest if run.has_own_lock and run.summary.state == RUNNING]
+        parallel = [run for run in runs.values() if run.has_own_lock and run.summary.state == RUNNING]
         needed = {*recent_runs(list(runs.values())), *parallel}
         current = [(key, run) for key, run in runs.items() if run in needed]
         finished = [(key, run) for key, run in runs.items() if run in latest and run not in needed]
-        return _History(revisions, current, newest_first(placed_attempts(_records(finished, rows)))[:ATTEMPTS_MAX])
+        older = newest_first(placed_attempts(_records(finished, rows)))[:ATTEMPTS_MAX]
+        return _History(revisions, current, older, key_results(run for run in runs.values() if run not in needed))
 
 
 def _records(runs: Iterable[tuple[str, StoredRun]], rows: dict[str, KeyRecord]) -> list[Record]:

@@ -96,6 +96,8 @@ class JobInvocation:
         #: Returns an update to commit together with the run's success, if that is possible; and whether it was.
         self.with_success: Callable[[], rules.Update | None] | None = None
         self.is_success_extended = False
+        #: The exceptions with which a worker's shutdown interrupts the function.
+        self.interruptions: tuple[type[BaseException], ...] = (KeyboardInterrupt,)
         #: Whether a timer performs the run.
         self.is_in_background = False
         self._caller, self._pid = caller, os.getpid()
@@ -200,7 +202,7 @@ class JobInvocation:
             self.outcome = self._recorder.begin()
             if self.outcome == RAN:
                 self._started_at = self._store.clock()
-                _log.info("Job %s started attempt %d for period %r.", self._shown_name, self._attempt, self.key)
+                _log.info("Job %s started attempt %d for %s.", self._shown_name, self._attempt, self._period.label)
                 self.holds.watch(self._recorder.record, self._on_revoked)
                 if self._time_limit is not None:
                     self._enforce(self._started_at + self._time_limit)
@@ -251,11 +253,18 @@ class JobInvocation:
                         self._log_result(None)  # not earlier, because a run without a record has not completed
                         warn_if_cut_short(self._caller, self.holds.losses, self._shown_name)
                     elif not self.is_cancelled:
-                        self._log_result(error)
-                        self._record_failure(error)
+                        self._end_with(error)
             finally:
                 self.move_to(None)
                 self.holds.release()
+
+    def _end_with(self, error: BaseException) -> None:
+        if self._period.has_own_lock and isinstance(error, self.interruptions):
+            # A queue delivers the task again. Leave the record as a kill would, so that the first repeat has no delay.
+            _log.info("Job %s was interrupted in attempt %d for key %r.", self._shown_name, self._attempt, self.key)
+        else:
+            self._log_result(error)
+            self._record_failure(error)
 
     def log_failure(self, error: BaseException, ending: str = "") -> None:
         """Log the exception of a run that has no caller to receive it. Never blocks.
@@ -297,8 +306,8 @@ class JobInvocation:
 
     def _report_revocation(self) -> None:
         _log.warning(
-            "Job %s was cancelled in period %r. This was attempt %d, which took %.3f s. %s",
-            *(self._shown_name, self.key, self._attempt, self._seconds(), self._outlook()),
+            "Job %s was cancelled in %s. This was attempt %d, which took %.3f s. %s",
+            *(self._shown_name, self._period.label, self._attempt, self._seconds(), self._outlook()),
         )
         if self._seconds() >= self._period.ttl:  # the command may not have found a record
             self._record_cancellation(rules.Failure("cancelled"))
@@ -324,8 +333,8 @@ class JobInvocation:
             self.move_to(NO_THREAD)
             self._count_run(failed=True)
             _log.error(
-                "Job %s %s in period %r, and was cancelled. This was attempt %.0f. %s",
-                *(self._shown_name, failure.error, self.key, float(self._attempt), self._outlook()),
+                "Job %s %s in %s, and was cancelled. This was attempt %.0f. %s",
+                *(self._shown_name, failure.error, self._period.label, float(self._attempt), self._outlook()),
                 stack=stack,
             )
             self.holds.revoke()
@@ -354,6 +363,8 @@ class JobInvocation:
         period = self._period
         if period.attempts is not None and self._attempt >= period.attempts:
             return "No attempt is left."
+        if period.has_own_lock and is_recorded:
+            return f"A call with this key can repeat it in {period.delay(self._attempt):g} s."
         is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record))
         if period.trigger is not None and (period.explicit or is_repeat):
             return "A backfill or a repeat is not retried."
@@ -367,12 +378,22 @@ class JobInvocation:
         name = self._shown_name
         if error is None:
             _log.info(
-                "Job %s completed attempt %d for period %r in %.3f s.", name, self._attempt, self.key, self._seconds()
+                "Job %s completed attempt %d for %s in %.3f s.",
+                name,
+                self._attempt,
+                self._period.label,
+                self._seconds(),
             )
         elif not self._is_logged:
             _log.info(
-                "Job %s failed attempt %d for period %r after %.3f s with %s. %s",
-                *(name, self._attempt, self.key, self._seconds(), shortened(describe(error), ERROR_LENGTH_MAX)),
+                "Job %s failed attempt %d for %s after %.3f s with %s. %s",
+                *(
+                    name,
+                    self._attempt,
+                    self._period.label,
+                    self._seconds(),
+                    shortened(describe(error), ERROR_LENGTH_MAX),
+                ),
                 self._outlook(is_recorded=self.holds.hold.held()),
             )
 
@@ -399,9 +420,9 @@ class JobInvocation:
                 return
             except transient as problem:
                 _log.warning(
-                    "Job %s has ended for period %r, but its result does not count until it is recorded. Retrying: %s",
+                    "Job %s has ended for %s, but its result does not count until it is recorded. Retrying: %s",
                     self._shown_name,
-                    self.key,
+                    self._period.label,
                     problem,
                 )
             except LockLost:
@@ -416,10 +437,10 @@ class JobInvocation:
     def _record_failure(self, error: BaseException) -> None:
         if isinstance(error, SystemExit) and error.code in (0, None):
             _log.warning(
-                "Job %s called sys.exit(0) in period %r. The run counts as failed, because SIGTERM handlers exit in "
+                "Job %s called sys.exit(0) in %s. The run counts as failed, because SIGTERM handlers exit in "
                 "the same way. Return from the function instead. For a click command, pass standalone_mode=False.",
                 self._shown_name,
-                self.key,
+                self._period.label,
             )
         failure = rules.Failure(describe(error), traceback_of(error))
         try:
@@ -429,9 +450,9 @@ class JobInvocation:
                 self._record_end(failure, self._store.now())
         except CoordError as problem:
             _log.warning(
-                "Job %s failed for period %r, and the failure could not be recorded: %s",
+                "Job %s failed for %s, and the failure could not be recorded: %s",
                 self._shown_name,
-                self.key,
+                self._period.label,
                 problem,
             )
 
@@ -445,15 +466,16 @@ class JobInvocation:
         self._recorder.end(failure, now)
 
 
-#: The jobs that the application has defined, so that their metrics exist before their first run.
-JOB_NAMES: CallerVar[dict[str, None]] = CallerVar(dict, per_run=False)
+#: The jobs that the application has defined, so that their metrics exist before their first run. The values are
+#: their `lock_per_key`.
+JOB_NAMES: CallerVar[dict[str, bool]] = CallerVar(dict, per_run=False)
 
 
-def declare(caller: Caller, name: str) -> None:
+def declare(caller: Caller, name: str, lock_per_key: bool) -> None:
     """Register the job `name` so that it has metrics before its first run. Does not start the coordinator."""
     names = JOB_NAMES.get(caller)
     if name not in names and len(names) < _DECLARED_MAX:
-        names[name] = None
+        names[name] = lock_per_key
         if (loop := caller.loop) is not None and loop.running:
             loop.engine.counters.changed()
 

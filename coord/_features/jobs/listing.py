@@ -18,7 +18,8 @@ from coord._records.job_attempts import Attempt, PlacedAttempt, newest_first, pl
 from coord._records.job_items import ANNOUNCED
 from coord._records.job_pause import Pause, is_pause_path, last_pauses, marks_prefix, paused_job, read_pause
 from coord._records.job_state import JobHolder, StoredRun, job_state, latest_run, read_run
-from coord._records.job_summary import INTERRUPTED
+from coord._records.job_summary import INTERRUPTED, JobSummary
+from coord._records.key_failures import KeyResult, key_results, latest_results, with_key_counts
 from coord._records.names import item_of, set_of, slots_job
 from coord._records.schedule_summary import (
     declared_in,
@@ -53,9 +54,20 @@ class JobRuns(NamedTuple):
     holder: JobHolder | None
     #: The attempts of finished and interrupted runs that a `HistoryCache` has omitted from `records`.
     older: Sequence[PlacedAttempt] = ()
+    #: The results of the keys that it has omitted.
+    older_keys: Sequence[KeyResult] = ()
 
     def last(self) -> StoredRun | None:
         return latest_run([record.run for record in self.records]) if self.records else None
+
+    def summary(self, name: str, now: float) -> JobSummary | None:
+        """Return the state of the job, or None if it has neither a record nor a holder."""
+        last = self.last()
+        job = job_state(name, last, self.holder, now)
+        if job is None or last is None or not last.has_identifier:
+            return job
+        results = latest_results([*key_results(record.run for record in self.records), *self.older_keys])
+        return with_key_counts(job, results, lambda run: run.state(self.holder) == INTERRUPTED, now)
 
     def attempts(self) -> list[Attempt]:
         """Return the attempts, the newest first."""
@@ -215,7 +227,7 @@ def overview_of(store: JobSource, name: str | None, runs: dict[str, JobRuns]) ->
         slots = slots_job(name)
         runs = runs | {slots: JobRuns([], store.holders(slots).get(slots))}
     now = store.now()
-    jobs = [job for one, its in runs.items() if (job := job_state(one, its.last(), its.holder, now))]
+    jobs = [job for one, its in runs.items() if (job := its.summary(one, now))]
     schedules = summarize_schedules(without_parts(stored), jobs, now, pauses, serving)
     return fold(jobs, schedules, pauses, summarize_sets(stored, jobs, pauses, now), now)
 

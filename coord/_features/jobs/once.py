@@ -11,6 +11,7 @@ worker dies after doing the work but before recording it, the job runs twice.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import threading
 from collections.abc import Callable
@@ -71,6 +72,8 @@ _log = Log("coord.jobs")
 
 
 _ATTEMPTS_MAX = 1_000_000
+#: A job warns about a skipped key at most once in this many seconds.
+_WARNING_SECONDS = 60.0
 
 _SKIP_REASONS = {
     DONE: "it has already completed",
@@ -267,9 +270,11 @@ class JobSettings:
         self._backoff = backoff
         self._history = KeyHistory()
         self._last_warning: object = None
+        self._warned_of_key_at = -math.inf
+        self._key_noun = "key" if lock_per_key else "period"
         if isinstance(self.name, str):
             warn_if_reserved(caller, "job", self.name)
-            declare(caller, self.name)
+            declare(caller, self.name, lock_per_key)
 
     def new_run(
         self,
@@ -327,9 +332,9 @@ class JobSettings:
             return
         self._last_warning = warning
         _log.warning(
-            "Job %r is not done for period %r, because %s. This call did not run it, %s. If the program must not "
+            "Job %r is not done for %s %r, because %s. This call did not run it, %s. If the program must not "
             "continue without the job, call its run() method and check the outcome.",
-            *(name, report.key),
+            *(name, self._key_noun, report.key),
             "it failed" if last is None else f"attempt {last.tries} failed in {last.by}: {last.error or 'interrupted'}",
             "as its retry delay is not over" if report.outcome == RESTING else "as it has no attempts left",
         )
@@ -338,20 +343,37 @@ class JobSettings:
         """Return the result of a direct call. It hides the outcome, so log the first skip for each reason."""
         if report.outcome not in _SKIP_REASONS or self.has_waited_in_vain(report):
             return report.result
+        if self._lock_per_key and report.outcome in (RESTING, GIVEN_UP):
+            self._warn_of_skipped_key(function, report)
+            return None
         logged = _LOGGED_SKIPS.get(self.caller)
         if (skip := (function.label, report.outcome)) not in logged:
             logged.add(skip)
             _log.log(
                 # Most calls of a `once` job are meant to be skipped.
                 logging.WARNING if self._is_scheduled else logging.INFO,
-                "%s() did not run, because %s (period %r). Use its run() method to get the outcome%s. Further such "
+                "%s() did not run, because %s (%s %r). Use its run() method to get the outcome%s. Further such "
                 "calls are not logged.",
                 function.label,
                 _SKIP_REASONS[report.outcome],
+                self._key_noun,
                 report.key,
                 ", or trigger(again=True) to force a run" if self._is_scheduled else "",
             )
         return report.result
+
+    def _warn_of_skipped_key(self, function: Decorated, report: JobRun) -> None:
+        """Warn that work may be lost, because a queue acknowledges a task that returns normally."""
+        loop = self.caller.loop
+        if loop is not None:
+            if 0 <= loop.clock() - self._warned_of_key_at < _WARNING_SECONDS:
+                return
+            self._warned_of_key_at = loop.clock()
+        _log.warning(
+            "%s() did not run for key %r, because %s. The key is not done, and coord does not retry it. Use the job's "
+            "run() method and check the outcome. This is logged at most once a minute for each job.",
+            *(function.label, report.key, _SKIP_REASONS[report.outcome]),
+        )
 
     def report(self, run: JobInvocation | None, result: Any = None) -> JobRun:
         """Count the call in the metrics, and return its `JobRun`. `run` is None if there was no period key."""

@@ -56,8 +56,8 @@ class RunRecorder:
                 conflicted = start.update.revisions
         if start.record["state"] == FAILED:
             store.warn(
-                f"Job {shown_job(period.name)} was interrupted {start.record['crashes']} times in period "
-                f"{period.key!r}, most recently in {start.record['by']}. The job may be crashing its process, for "
+                f"Job {shown_job(period.name)} was interrupted {start.record['crashes']} times in "
+                f"{period.label}, most recently in {start.record['by']}. The job may be crashing its process, for "
                 f"example by running out of memory. The next attempt can start in {start.record['retry']:g} s."
             )
             return RESTING

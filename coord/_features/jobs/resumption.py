@@ -150,9 +150,9 @@ class RunHolds:
             self.first.check()  # its error has the reason
         lose_stopped(self.first)
         raise LockLost(
-            f"The run of job {shown_job(self._period.name)} for period {self._period.key!r} does not count. Its "
+            f"The run of job {shown_job(self._period.name)} for {self._period.label} does not count. Its "
             "function saw a lost lock, leadership or session during an outage, a pause or a shutdown, so it may have "
-            "returned early. The period can run again if it has attempts left."
+            "returned early. It can run again if it has attempts left."
         )
 
     def pause(self) -> None:
@@ -218,12 +218,12 @@ class RunHolds:
             if holds is self._latest and self.state is HoldState.REGAINING:
                 self._store.holds = holds
                 _log.warning(
-                    "Job %s has its lock again, and the result of its run for period %r counts. A return counts as a "
+                    "Job %s has its lock again, and the result of its run for %s counts. A return counts as a "
                     "success, even if the function stopped early for a reason that coord cannot see: the application's "
                     "own flag, a check on another thread, a config key, or an error that the function caught. Give "
                     "such a function a `hold` parameter and check that hold, so that an interrupted run is repeated.",
                     shown_job(period.name),
-                    period.key,
+                    period.label,
                 )
 
     def _refuse(self, reason: str) -> None:
@@ -232,7 +232,7 @@ class RunHolds:
             if not self.is_recorded:
                 period = self._period
                 _log.warning(
-                    "The run of job %s for period %r does not count, as %s.", shown_job(period.name), period.key, reason
+                    "The run of job %s for %s does not count, as %s.", shown_job(period.name), period.label, reason
                 )
 
     def _forfeit(self) -> None:

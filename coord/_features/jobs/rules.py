@@ -117,6 +117,11 @@ class Period(NamedTuple):
         return _backoff(self.retry, tries) if self.backoff else self.retry
 
     @property
+    def label(self) -> str:
+        """The key as messages show it. An identifier, such as an order number, is not a period."""
+        return f"key {self.key!r}" if self.has_own_lock else f"period {self.key!r}"
+
+    @property
     def path(self) -> str:
         """The config key of the period's record."""
         return record_path(self.name, self.key)

@@ -2,17 +2,35 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import Protocol, runtime_checkable
+
 from coord._client.view import ConfigReader
 from coord._consensus.machine.config_store import ConfigStore
-from coord._consensus.machine.job_selection import SELECTIONS
+from coord._consensus.machine.job_selection import RECENT, RECENT_MAX, SELECTIONS
 from coord._consensus.machine.records import KeyRecord
 from coord._features.calls.remote_view import RemoteReader
+from coord._records.job_summary import RECORDS
+from coord.errors import QuotaExceeded
+
+
+@runtime_checkable
+class SortingReader(Protocol):
+    """The reader for etcd, which can sort records but cannot group them by job."""
+
+    def last_written(self, prefix: str, limit: int) -> list[tuple[str, KeyRecord]]: ...
 
 
 def select_records(config: ConfigReader, prefix: str, selection: str) -> list[tuple[str, KeyRecord]]:
-    """Return the selected records, sorted by key. etcd and members of 0.5.0 or earlier return all records instead."""
+    """Return the selected records, sorted by key. etcd and members of 0.5.0 or earlier may return all records."""
     if isinstance(config, ConfigStore):
         return [(key, record) for key in SELECTIONS[selection](config, prefix) if (record := config.get(key))]
     if isinstance(config, RemoteReader) and (found := config.job_records(prefix, selection)) is not None:
         return found
+    if selection == RECENT and prefix != RECORDS and isinstance(config, SortingReader):
+        with suppress(QuotaExceeded):
+            found = config.last_written(prefix, RECENT_MAX)
+            # The prefix also matches the items of a set, each of which needs its own records.
+            if len(found) < RECENT_MAX or not any("/" in key.removeprefix(prefix) for key, _ in found):
+                return found
     return config.range(prefix)[1]

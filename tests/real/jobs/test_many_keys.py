@@ -1,11 +1,13 @@
 """A job with many explicit keys: its metrics, and the number of records that calls and commands read."""
 
+import asyncio
 import time
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 import coord
+import coord.aio
 from cli.harness import parsed, run
 from coord._consensus.machine import job_selection
 from coord._features.calls.caller import caller_of
@@ -95,3 +97,22 @@ def test_the_command_cancels_only_the_selected_run(here, tmp_path):
 
     with pytest.raises(coord.LockLost):
         charge(key="order-1")
+
+
+def test_a_key_whose_task_was_cancelled_can_be_repeated_immediately(tmp_path):
+    async def main():
+        async with coord.aio.open(data_dir=tmp_path, registry=None, options=STEADY, mode="thread") as here:
+            started = asyncio.Event()
+
+            @here.once("charge", lock_per_key=True, on_busy="wait", retry=DAY)
+            async def charge(seconds):
+                started.set()
+                await asyncio.sleep(seconds)
+
+            task = asyncio.create_task(charge(DAY, key="1"))
+            await started.wait()
+            task.cancel()
+            await asyncio.wait([task])
+            return await charge.run(0, key="1")
+
+    assert asyncio.run(main()).outcome == "ran"

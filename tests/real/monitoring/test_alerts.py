@@ -312,7 +312,7 @@ def test_only_problems_without_another_alert_fire_the_general_alert(tmp_path):
         "clock",
         "kind of a later release",
     ]
-    notices = ["member behind", "unknown", "delayed", "paused"]
+    notices = ["member behind", "unknown", "delayed", "failed keys", "paused"]
     of_members = ["unreachable", "quorum", "member down"]
     of_work = ["unserved", "no candidate", "overdue", "lock wait"]
     series = {of("coord_problem", "a", kind=kind): steady(1) for kind in alerted + notices + of_members + of_work}

@@ -117,7 +117,7 @@ def test_metrics_and_the_report_name_only_the_set(here, reports, registry):
 
 
 def test_a_client_keeps_only_the_set(here, reports, monkeypatch):
-    monkeypatch.setattr(metric_readers, "_SET_SECONDS", 0.0)
+    monkeypatch.setattr(metric_readers, "_LISTING_SECONDS", 0.0)
     caller = caller_of(here)
     reader = metric_readers.ClientReader(caller, caller.running_loop())
 

@@ -231,6 +231,13 @@ def failed_job(site, monkeypatch):
     return Caused(web, "invoice")
 
 
+def failed_key(site, monkeypatch):
+    web = site.join("web")
+    with pytest.raises(OSError, match="offline"):
+        web.once("charge", lock_per_key=True)(fail)(key="order-1")
+    return Caused(web, "charge")
+
+
 def failed_hook(site, monkeypatch):
     web = site.join("web")
     web.on_leader(fail)

@@ -93,7 +93,9 @@ def difference(heading, golden, found):
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_the_output_matches_the_golden_file(site, rewrite, monkeypatch):
     # On a busy machine, the awaited lock would become a problem, and some metrics would be a minute old.
-    set_thresholds(monkeypatch, LONG_WAIT_SECONDS=3600.0, _WORK_SECONDS=0.5, _WORK_SECONDS_MAX=0.5, _SET_SECONDS=0.5)
+    set_thresholds(
+        monkeypatch, LONG_WAIT_SECONDS=3600.0, _WORK_SECONDS=0.5, _WORK_SECONDS_MAX=0.5, _LISTING_SECONDS=0.5
+    )
     registry = CollectorRegistry()
     web = site.join("web", registry)
     populate(site, web, site.join("worker"))

@@ -1,5 +1,9 @@
 """`once` with identifiers as keys, on clients whose calls run concurrently."""
 
+import re
+from contextlib import suppress
+from pathlib import Path
+
 import pytest
 
 import coord
@@ -134,3 +138,133 @@ def test_of_parallel_periods_only_one_is_kept_forever(shop, settle):
     shop.group.run(2)
     assert calls == [["ran"]] * 20
     assert sum(entry.expires is None for entry in shop["a"].config.entries("coord/once/")) == 1
+
+
+def interrupt():
+    raise KeyboardInterrupt
+
+
+def decline():
+    raise ValueError("declined")
+
+
+def attempt(job, key, work=lambda: None):
+    with suppress(KeyboardInterrupt, ValueError):
+        return job.run(work, key=key).outcome
+    return "raised"
+
+
+def define(shop, name="charge", **options):
+    return shop["b"].once(name, **{"key": "unused", "lock_per_key": True, **options})(lambda work: work())
+
+
+@pytest.mark.parametrize(
+    ("lock_per_key", "works", "outcome"),
+    [
+        (True, [interrupt], "ran"),
+        (True, [interrupt, interrupt], "resting"),
+        (True, [decline], "resting"),
+        (False, [interrupt], "resting"),
+    ],
+)
+def test_only_the_first_interruption_of_a_key_has_no_retry_delay(shop, lock_per_key, works, outcome):
+    charge = define(shop, lock_per_key=lock_per_key)
+    for work in works:
+        assert attempt(charge, "1", work) == "raised"
+    assert attempt(charge, "1") == outcome
+
+
+@pytest.mark.parametrize("options", [{"retry": 600}, {"retry": 0, "attempts": 1}])
+def test_plain_calls_that_skip_failed_keys_warn_once_a_minute_for_each_job(shop, caplog, options):
+    caplog.set_level("INFO", "coord.jobs")
+    charge, refund = define(shop, **options), define(shop, "refund", **options)
+    for job, key in (charge, "1"), (charge, "2"), (refund, "3"):
+        attempt(job, key, decline)
+        job(pytest.fail, key=key)
+    shop.group.run(61)
+    charge(pytest.fail, key="2")
+    logs.catch_up()
+    assert re.findall(r"WARNING.*did not run for key '(.)'", caplog.text) == ["1", "3", "2"]
+    assert "period" not in caplog.text
+
+
+def test_the_task_in_the_guide_handles_each_outcome(shop):
+    guide = (Path(__file__).parents[3] / "docs/guides/jobs.md").read_text(encoding="utf-8")
+    names = {"ship": shop["b"].once("charge", lock_per_key=True, attempts=1)(lambda key: shop.runs.append(key))}
+    exec(re.search(r"(?s)def ship_task.*?\n\n\n", guide)[0], names)
+
+    def delays(order):
+        requested = []
+        names["ship_task"](order, requested.append)
+        return requested
+
+    assert delays("new") == delays("new") == []
+    assert shop.runs == ["new"]
+    shop.call("c", "busy", 10)
+    attempt(define(shop), "failed", decline)
+    assert delays("busy") == delays("failed") == [60]
+    shop.group.run(61)
+    with pytest.raises(RuntimeError, match="no attempts left"):
+        delays("failed")
+    names["ship"].pause()
+    assert delays("paused") == [60]
+
+
+def counts(shop):
+    """Return the state, the failed and the counted keys, and the alert's metric. Both readers must agree."""
+    shop.group.run(1)
+    job = list_jobs(shop.store)["charge"]
+    (indexed,) = job_summaries(shop.group._replica("a"), shop.now)
+    assert (indexed.keys, indexed.failures) == (job.keys, job.summary.failures)
+    return job.state, job.keys.failed, job.keys.total, indexed.failures
+
+
+def play(shop, results):
+    charge = define(shop, retry=0)
+    for number, result in enumerate(results):
+        attempt(charge, str(number), {".": lambda: None, "F": decline, "I": interrupt}[result])
+
+
+@pytest.mark.parametrize(
+    ("results", "expected", "an_hour_later"),
+    [
+        (".FF", ("idle", 2, 3, 0), 0),
+        ("FIF" + 12 * ".", ("failing", 3, 15, 3), 0),
+        ("FFF" + 13 * ".", ("idle", 3, 16, 0), 0),
+        (13 * "." + "FFF", ("failing", 3, 16, 3), 3),
+    ],
+)
+def test_a_job_is_failing_only_if_several_keys_and_a_large_share_have_failed(shop, results, expected, an_hour_later):
+    play(shop, results)
+    assert counts(shop) == expected
+    (later,) = job_summaries(shop.group._replica("a"), shop.now + 3600)
+    assert (later.keys.failed, later.failures) == (0, an_hour_later)
+
+
+def test_a_key_counts_as_failed_until_its_retry_succeeds(shop):
+    play(shop, "FFF.")
+    shop.call("c", "0", 10)
+    shop.call("c", "new", 10)
+    assert counts(shop) == ("failing", 3, 4, 3)
+    shop.group.run(10)
+    assert counts(shop) == ("idle", 2, 5, 0)
+
+
+def test_only_the_latest_records_are_counted(shop, monkeypatch):
+    monkeypatch.setattr("coord._records.key_failures.RECENT_MAX", 4)
+    play(shop, "FFF...")
+    assert counts(shop) == ("idle", 1, 4, 0)
+
+
+def test_operations_apply_to_the_whole_job_or_are_refused(shop):
+    charge = define(shop)
+    for method in charge.trigger, charge.last_success, charge.next_due:
+        with pytest.raises(TypeError, match="Only a schedule"):
+            method()
+    charge.pause()
+    assert attempt(charge, "1") == "paused"
+    charge.resume()
+    assert attempt(charge, "1") == "ran"
+    operations.remove(shop.store, "charge")
+    shop.group.run(1)
+    assert attempt(charge, "1") == "ran"

@@ -224,7 +224,9 @@ class ClientReader(WorkerReader):
         self._executor.run(load)
 
     def read(self) -> MetricsReading:
-        jobs = [run.summary for run in list(self._jobs.values())[::-1] if run.summary.name not in self._listings]
+        # The alert trusts the node with the latest success, so one key's record would hide the failures of the others.
+        runs = [run for run in list(self._jobs.values())[::-1] if not run.has_identifier]
+        jobs = [run.summary for run in runs if run.summary.name not in self._listings]
         now, pauses = self._loop.wall_clock(), list(self._pauses.values())
         schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
         for overview in list(self._listings.values()):

@@ -79,7 +79,7 @@ class Timetable:
     def after(self, t: float) -> float | None:
         """Return the first due time later than `t`, or None if there is none in the next 50 years."""
         if isinstance(self.when, str):
-            return _cron_after(self.when, self.moment(math.floor(t)))
+            return _cron_after(self.when, self.zone, math.floor(t))
         return _multiple(self.when, t, 1)
 
     def latest(self, t: float) -> float | None:
@@ -213,8 +213,9 @@ def _cron(expression: str, start: datetime) -> CronSim:
     return CronSim(re.sub(r"(?i)\b(\w+)-\1/0*[1-9]\d*", r"\1", expression), start)
 
 
-def _cron_after(expression: str, start: datetime) -> float | None:
-    t = start.timestamp()
+@lru_cache(maxsize=1024)  # many items of a set have the same timetable
+def _cron_after(expression: str, zone: tzinfo, t: int) -> float | None:
+    start = datetime.fromtimestamp(t, zone)
     minute, hour, *_ = expression.split()
     if not minute.startswith("*") and not hour.startswith("*"):
         # cronsim applies Debian's rules for fixed times. It ignores `fold`, so it may return times that have passed.

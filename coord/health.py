@@ -17,7 +17,7 @@ from coord._client.remote.lock_probe import LockProbe
 from coord._consensus.raft.roles import LEADER
 from coord._features.calls.caller import Caller
 from coord._features.dashboard.job_cache import JOB_CACHE, Listing
-from coord._features.dashboard.job_rows import attempt_row, item_rows, job_row
+from coord._features.dashboard.job_rows import job_details, job_row
 from coord._features.elections.local_leader import LocalHost, ReadHolders, why_not_elected
 from coord._features.jobs.records import timestamp
 from coord._member.replica import Replica, member_of
@@ -131,9 +131,7 @@ class Health(ABC):
             if problem:
                 raise Unavailable(problem)
             return None
-        details = {"attempts": [attempt_row(attempt, listing.now, tracebacks) for attempt in job.attempts]}
-        if job.set is not None:
-            details["items"] = item_rows(job.set)
+        details = job_details(job, listing.now, tracebacks)
         return json.dumps({**job_row(name, job, listing.now), **_freshness(listing, problem), **details})
 
     def _with_jobs(self, seconds: float) -> tuple[dict[str, Any], Listing | None, str]:

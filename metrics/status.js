@@ -209,8 +209,9 @@ const LATE = 5;
 function nextRun(job) {
   if (job.pause) return toned("dim", job.pause.until === null ? "when resumed" : ["resumes ", ahead(job.pause.until)]);
   if (job.retry_at) return toned("warn", ["retry ", ahead(job.retry_at)]);
+  if (job.set && job.next === null) return toned("dim", "none");
   // A schedule stays overdue after a failure, but its workers continue with the next due time.
-  const isContinued = job.workers > 0 && (job.state === "failing" || job.error);
+  const isContinued = job.workers > 0 && (job.state === "failing" || job.error || job.set && job.next > now());
   if (job.overdue > LATE && job.state !== "scheduled" && !isContinued) return toned("bad", `${duration(job.overdue)} late`, date(job.next));
   return job.next !== null && ahead(job.next);
 }
@@ -241,7 +242,7 @@ function jobPanel(job) {
   const firstTraceback = attempts?.find(attempt => attempt.traceback);
   return h("div", {class: "panel", "data-key": "panel"},
     h("dl", {class: "facts"},
-      fact("Retry", job.given_up ? "no attempt is left" : job.retry_at && ahead(job.retry_at)),
+      fact("Retry", job.given_up ? "no attempt is left" : job.no_retry ? `none, because ${job.no_retry}` : job.retry_at && ahead(job.retry_at)),
       fact("Next run", job.next !== null && !pause && date(job.next)),
       fact("Last success", succeeded ? ago(succeeded) : summary && "none"),
       fact("Keys", job.keys && keysText(job.keys)),
@@ -250,26 +251,36 @@ function jobPanel(job) {
       fact("Running on", job.running_on),
       pause && [fact("Paused", [ago(pause.since), pause.by && ` by ${pause.by}`]), fact("Reason", pause.reason)]),
     data.session?.actions && jobActions(job),
-    job.set ? itemList(job.set, items, failure) : h("div", {"data-key": "attempts"},
+    job.set ? itemList(job, items, failure) : h("div", {"data-key": "attempts"},
       h("h3", {}, "Attempts"),
       failure && toned("bad", failure),
       attempts?.length ? h("ol", {}, attempts.map(attempt => attemptRow(job, attempt, attempt === firstTraceback)))
         : !failure && toned("dim", attempts ? "No attempts are on record." : "Loading…")));
 }
 
-function itemList(counts, items, failure) {
+function itemList({name, set: counts}, items, failure) {
   const isCut = items?.filter(({state}) => TONES[state] === "bad").length < counts.failing + counts.overdue;
+  const firstTraceback = items?.find(item => item.traceback);
   return h("div", {"data-key": "items"},
     h("h3", {}, "Failing, overdue and running items"),
     failure && toned("bad", failure),
-    items?.length ? h("ol", {}, items.map(itemRow)) : !failure && toned("dim", items ? "None." : "Loading…"),
+    items?.length ? h("ol", {}, items.map(item => itemRow(name, item, item === firstTraceback)))
+      : !failure && toned("dim", items ? "None." : "Loading…"),
     isCut && toned("dim", "Further items are failing or overdue."));
 }
 
-function itemRow({item, state, due, running_on: worker, error}) {
+function itemRow(name, row, isExpanded) {
+  const {item, state, due, key, next, retry_at: retryAt, no_retry: noRetry, running_on: worker, error} = row;
   return h("li", {class: "attempt", "data-key": item},
-    h("p", {}, badge(TONES[state], state), h("b", {}, item), toned("dim", `due ${date(due)}`), worker && toned("dim", `on ${worker}`)),
-    error && h("p", {class: "error bad"}, error));
+    h("p", {},
+      badge(TONES[state], state), h("b", {}, item), toned("dim", `due ${date(due)}`), worker && toned("dim", `on ${worker}`),
+      retryAt ? toned("warn", ["retry ", ahead(retryAt)]) : next > now() && toned("dim", ["next run ", ahead(next)])),
+    error && h("p", {class: "error bad"}, error),
+    noRetry && h("p", {class: "error warn"}, `This run will not be retried, because ${noRetry}.`),
+    traceback(row.traceback, isExpanded),
+    // The due time is sent too, so that a click never starts a later run than the one that is shown.
+    data.session?.actions && h("form", {class: "actions", "aria-label": `Actions for item ${item}`, "data-item": item, "data-due": key},
+      actionButton(name, "run", "run", "Run now", !worker), actionButton(name, "cancel", "cancel", "Cancel run", Boolean(worker))));
 }
 
 function attemptRow(job, attempt, isExpanded) {
@@ -283,16 +294,19 @@ function attemptRow(job, attempt, isExpanded) {
     traceback(attempt.traceback, isExpanded));
 }
 
+/** A disabled button would lose the focus, so buttons are only marked. Pause and Resume are one element for that reason too. */
+const actionButton = (name, key, value, label, isPossible = true) => h("button", {
+  type: key === "pause" ? "submit" : "button", value, "data-key": key,
+  "aria-disabled": String(!isPossible || Boolean(view.results.get(name)?.isPending)),
+}, label);
+
 function jobActions(job) {
   const result = view.results.get(job.name);
-  // A disabled button would lose the focus, so buttons are only marked. Pause and Resume are one element for that reason too.
-  const button = (key, value, label, isPossible = true) => h("button", {
-    type: key === "pause" ? "submit" : "button", value, "data-key": key, "aria-disabled": String(!isPossible || Boolean(result?.isPending)),
-  }, label);
+  const button = (...details) => actionButton(job.name, ...details);
   return h("div", {"data-key": "actions"},
     h("form", {class: "actions", "aria-label": `Actions for ${job.name}`},
       job.schedule !== null && !job.set && button("run", "run", "Run now"),
-      result?.isCompleted && button("again", "again", "Repeat the completed run"),
+      result?.isCompleted && !job.set && button("again", "again", "Repeat the completed run"),
       !job.set && button("cancel", "cancel", "Cancel run", job.running_on !== null),
       h("span", {class: "gap"}),
       !job.pause && [
@@ -681,9 +695,13 @@ async function catchUp(name) {
 
 async function act(button) {
   if (button.getAttribute("aria-disabled") === "true") return;
-  const name = button.closest(".job").dataset.key, {reason, duration} = button.form.elements, body = {action: button.value, name};
+  const row = button.closest(".job");
+  const name = row.dataset.key, {reason, duration} = button.form.elements, body = {action: button.value, name};
   if (body.action === "pause" && reason.value) body.reason = reason.value;
   if (body.action === "pause" && duration.value) body.duration = Number(duration.value);
+  const {item, due} = button.form.dataset;
+  if (item) body.item = item;
+  if (body.action === "run" && due) body.due = due;
   if (body.action === "again") Object.assign(body, {action: "run", again: true});
   // The focus moves to a button that stays: the pause fields and the button for repeating a run disappear.
   (body.again ? button.form.querySelector("[value=run]") : button).focus();
@@ -693,6 +711,8 @@ async function act(button) {
   if (!result.isUnanswered) await catchUp(name);
   view.results.set(name, result);
   render();
+  // An item leaves the list when it succeeds, so its result is shown above the list.
+  if (item) row.querySelector(".result")?.scrollIntoView({block: "center"});
 }
 
 /** Send an action, and return its result for display. */

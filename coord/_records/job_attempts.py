@@ -37,6 +37,8 @@ class Attempt(NamedTuple):
     retry_at: float | None = None
     #: Whether this is the latest attempt of its period, and `attempts` allows no more. 0.3.0 does not record it.
     is_last: bool = False
+    #: With `grace`: the time after which no retry starts. 0.6.0 does not record it.
+    grace_end: float | None = None
 
 
 #: An attempt, after a sort key for its place in the job's history.
@@ -93,7 +95,8 @@ def _attempts(path: str, record: object) -> Iterator[tuple[object, Attempt]]:
             delay = number_in(fields.get("retry")) if state == FAILED and not is_last else None
             retry_at = None if delay is None or run.ended is None else run.ended + delay
             details = run.error, traceback, text_in(fields.get("triggered_by")), retry_at, is_last
-            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details)
+            grace_end = number_in(fields.get("grace_end"))
+            yield fields, Attempt(run.key, run.tries, state, run.by, run.began, run.ended, *details, grace_end)
 
 
 def _earlier(record: dict[str, Any]) -> list[Any]:

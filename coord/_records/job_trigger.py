@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import shlex
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from coord._records.job_summary import text_in
+from coord._records.names import item_of, set_of
 
 #: The prefix of triggers. The job's name, a slash and a random id follow.
 TRIGGERS = "coord/once-triggers/"
@@ -31,6 +33,12 @@ def new_trigger_path(name: str) -> str:
 def triggered_job(path: str) -> str:
     """Return the job whose trigger is at the config key `path`."""
     return path.removeprefix(TRIGGERS).rpartition("/")[0]
+
+
+def run_command(job: str, key: str) -> str:
+    """Return the shell command that runs a schedule or an item for the period key `key`, and for no other."""
+    item = [f"--item={shlex.quote(item_of(job))}"] if item_of(job) else []
+    return " ".join(["coord job run", shlex.quote(set_of(job)), *item, f"--due={shlex.quote(key)}"])
 
 
 def trigger_fields(by: str, due: datetime | None, again: bool) -> dict[str, Any]:

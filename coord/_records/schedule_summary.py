@@ -38,6 +38,10 @@ class StoredSchedule(NamedTuple):
     #: Seconds after that in which the run may start. Only the items of sets store this.
     grace: float = math.inf
 
+    @property
+    def grace_end(self) -> float:
+        return self.next + self.start_delay + self.grace
+
 
 class ScheduleSummary(NamedTuple):
     """A job's current schedule, combined with the status of its runs."""

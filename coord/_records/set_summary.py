@@ -38,6 +38,8 @@ class SetSummary(NamedTuple):
     counts: dict[str, int]
     #: Some of the failing and overdue items, worst first.
     troubled: list[ItemSummary]
+    #: The items that have been running longest.
+    running: list[ItemSummary]
     #: The run of the item with the most failures, or else the latest run, with the set's name and last success.
     run: JobSummary | None
     next: float
@@ -116,7 +118,8 @@ def summarize_set(
         items[one.name] = item
         changes += ready, item.deadline
     states = Counter(item.state for item in items.values())
-    states[RUNNING] = sum(run.state == RUNNING for run in runs)
+    running = sorted((run for run in runs if run.state == RUNNING), key=lambda run: run.began)
+    states[RUNNING] = len(running)
     troubled = [item for item in items.values() if item.state in ("failing", "overdue")]
     troubled.sort(key=lambda item: (-item.run.failures if item.run else 0, item.deadline))
     active = [item.schedule for item in items.values() if item.state != "paused"]
@@ -127,6 +130,7 @@ def summarize_set(
         items=items,
         counts={"items": len(items)} | {state: states[state] for state in COUNTED},
         troubled=troubled[:TROUBLED_MAX],
+        running=[items[run.name] for run in running[:TROUBLED_MAX]],
         run=_run_of_set(name, runs, troubled[0].run if states["failing"] else None),
         next=min((one.next for one in healthy or active or stored), default=math.inf),
         deadline=min((item.deadline for item in items.values()), default=math.inf),
@@ -158,7 +162,9 @@ def _summarize_item(
         deadline = max(ready, run.began) + period
     else:
         state = "waiting" if ready <= now else "scheduled"
-        deadline = min(ready + period, ready + schedule.grace, stalled)
+        # A pause does not extend the grace period, but a recurring item may have a later due time by then.
+        expiry = max(ready, schedule.grace_end) if period == math.inf else ready + schedule.grace
+        deadline = min(ready + period, expiry, stalled)
     return ItemSummary(schedule, run, "overdue" if deadline <= now else state, deadline)
 
 

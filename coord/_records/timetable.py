@@ -99,6 +99,10 @@ class Timetable:
             due, t = (later, t) if later is not None and later <= t else (following, middle)
         return due
 
+    def includes(self, t: float) -> bool:
+        """Return whether `t` is a due time."""
+        return self.after(t - 0.001) == t
+
     def moment(self, due: float) -> datetime:
         """Return `due` as an aware datetime in the timetable's zone."""
         return datetime.fromtimestamp(due, self.zone)
@@ -171,8 +175,8 @@ def stored_timetable(when: object, tz: object) -> Timetable:
 @lru_cache(maxsize=256)
 def _shared_timetable(when: str | float, tz: str) -> Timetable:
     with suppress(ValueError):
-        if isinstance(when, str) and when.endswith("+00:00"):
-            return SingleTime(datetime.fromisoformat(when).timestamp(), tz)
+        if is_due_key(when):
+            return SingleTime(datetime.fromisoformat(str(when)).timestamp(), tz)
     return Timetable(when, tz)
 
 
@@ -190,6 +194,11 @@ def period_key(due: float) -> str:
     """Return the period key of the run at `due`, such as `2026-03-29T01:00:00+00:00`. Keys sort by time."""
     moment = datetime.fromtimestamp(round(due, 3), timezone.utc)
     return moment.isoformat(timespec="milliseconds" if moment.microsecond else "seconds")
+
+
+def is_due_key(value: object) -> bool:
+    """Return whether `value` has the form of a `period_key`."""
+    return isinstance(value, str) and value.endswith("+00:00")
 
 
 def _multiple(interval: float, t: float, ahead: int) -> float:

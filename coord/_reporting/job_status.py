@@ -13,9 +13,12 @@ from coord._records.job_pause import Pause
 from coord._records.job_summary import DONE, FAILED, INTERRUPTED, PAUSED, RUNNING, JobSummary, KeyCounts
 from coord._records.schedule_summary import (
     ScheduleSummary,
+    StoredSchedule,
     declared_in,
+    summarize_schedules,
 )
 from coord._records.set_summary import (
+    ItemSummary,
     SetSummary,
 )
 from coord._records.timetable import SERVING, wait_limit
@@ -38,8 +41,14 @@ class JobStatus:
     workers: list[str] = field(default_factory=list)
     #: The newest first.
     attempts: list[Attempt] = field(default_factory=list)
-    #: Only for a schedule set. Its attempts belong to its items.
+    #: Only for a schedule set. Its attempts are the latest ones of its items.
     set: SetSummary | None = None
+    #: By job name: some of a set's failing and overdue items, followed by running ones, which may be the cause.
+    items: dict[str, JobStatus] = field(default_factory=dict)
+    #: Only for an item of a set: its timetable.
+    item: StoredSchedule | None = None
+    #: The time for which `state` was derived.
+    as_of: float = field(default=0.0, compare=False)
 
     @property
     def keys(self) -> KeyCounts | None:
@@ -67,7 +76,18 @@ def with_states(
     for name, job in jobs.items():
         job.workers = workers.get(name, [])
         job.state = _state(job, now)
+        job.as_of = now
+        if job.set is not None:
+            job.items = {one.schedule.name: item_status(job, one) for one in job.set.troubled + job.set.running}
     return dict(sorted(jobs.items()))
+
+
+def item_status(parent: JobStatus, item: ItemSummary) -> JobStatus:
+    """Return the status of an item of the set `parent`, without its pause and its attempts."""
+    now = parent.as_of
+    (schedule,) = summarize_schedules([item.schedule], filter(None, [item.run]), now)
+    schedule = schedule._replace(overdue=max(0.0, now - item.deadline))
+    return JobStatus(item.state, schedule, item.run, workers=parent.workers, item=item.schedule, as_of=now)
 
 
 def workers_in(serving: Iterable[tuple[str, object]]) -> dict[str, list[str]]:

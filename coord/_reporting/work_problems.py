@@ -6,10 +6,13 @@ from collections.abc import Iterable, Iterator
 
 from coord._platform.strings import first_line
 from coord._records.job_summary import PAUSED, RUNNING, KeyCounts
+from coord._records.job_trigger import run_command
 from coord._records.names import NameKind, item_of, parse_lock, planner_election
 from coord._records.set_summary import SetSummary
+from coord._records.timetable import is_due_key
 from coord._records.work import Work, description_of
 from coord._reporting.facts import BackendName, Facts
+from coord._reporting.job_outlook import abandoned_run
 from coord._reporting.job_status import LATE_SECONDS, JobStatus, last_error, state_of
 from coord._reporting.problem_kinds import NOTICE, PROCESS, Problem, Subject, SubjectKind
 from coord._reporting.rows import FailureRow, LockRow, Rows, ShardSetRow, TimeoutsRow, VacancyRow
@@ -124,7 +127,7 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
         text = f"Paused by {job.pause.by}" + (f": {job.pause.reason}" if job.pause.reason else ".")
         return Problem(PAUSED, subject, text, "`coord job resume` ends the pause.", NOTICE)
     if job.set is not None and job.set.troubled and state != "unserved":
-        return _of_set(job.set, backend, is_served=bool(job.workers))
+        return _of_set(job, job.set, backend)
     if run is not None and run.keys is not None:
         return _of_keys(subject, run.keys, run.failures)
     # A job still counts as failing during its retry.
@@ -133,7 +136,7 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
         workers = "No live worker serves it. " if job.schedule and not job.workers else ""
         error = last_error(job) or first_line(run.error)
         text = workers + count + (f": {error}" if error else ".")
-        return Problem("failing", subject, text, "`coord job show` has the details.")
+        return Problem("failing", subject, text, _how_to_run(name, job) + "`coord job show` has the details.")
     if state == "unserved":
         return Problem(state, subject, "No live worker serves it.", "Start a worker, or use `coord job remove`.")
     if run is not None and state == RUNNING and overdue > LATE_SECONDS:
@@ -144,15 +147,16 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
     return None
 
 
-def _of_set(summary: SetSummary, backend: BackendName, *, is_served: bool) -> Problem:
+def _of_set(job: JobStatus, summary: SetSummary, backend: BackendName) -> Problem:
     counts = summary.counts
     worst = summary.troubled[0]
     amounts = " and ".join(f"{counts[state]} {state}" for state in ("failing", "overdue") if counts[state])
-    text = "" if is_served else "No live worker serves it. "
+    text = "" if job.workers else "No live worker serves it. "
     text += f"Items: {amounts} of {counts['items']}, including {item_of(worst.schedule.name)!r}"
     text += f": {first_line(worst.run.error)}" if worst.run and worst.run.error else "."
-    remedy = "`coord job show` lists the items."
-    if counts["overdue"]:
+    remedy = _how_to_run(worst.schedule.name, job.items[worst.schedule.name]) + "`coord job show` lists the items."
+    expired = sum(item.state == "overdue" and item.schedule.grace_end <= job.as_of for item in summary.items.values())
+    if counts["overdue"] > expired or (expired and counts[RUNNING]):
         remedy += f" If runs hang, {_how_to_cancel(backend)}. If they wait too long for a slot, raise `max_running`."
     return Problem(worst.state, Subject("job", summary.name), text, remedy)
 
@@ -166,6 +170,12 @@ def _of_keys(subject: Subject, keys: KeyCounts, failures: int) -> Problem | None
     if failures:
         return Problem("failing", subject, text, remedy)
     return Problem("failed keys", subject, text, remedy, NOTICE)
+
+
+def _how_to_run(name: str, job: JobStatus) -> str:
+    if job.schedule is None or (run := abandoned_run(job, job.as_of)) is None or not is_due_key(run.key):
+        return ""
+    return f"The run will not be retried, because {run.reason}. `{run_command(name, run.key)}` runs it. "
 
 
 def _how_to_cancel(backend: BackendName) -> str:

@@ -11,12 +11,13 @@ import math
 import os
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._features.checks import NAME_BYTES_MAX, check_name
-from coord._features.dashboard.job_rows import item_rows
+from coord._features.dashboard.job_rows import item_row
 from coord._features.jobs import operations
 from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RAN, RUNNING
@@ -25,13 +26,18 @@ from coord._features.jobs.triggers import trigger
 from coord._platform.strings import printable
 from coord._platform.time_text import parse_time
 from coord._platform.users import current_user
-from coord._records.names import item_job, set_of
+from coord._records.job_trigger import run_command
+from coord._records.names import item_job, set_of, shown_job
+from coord._records.timetable import period_key
+from coord._reporting.job_outlook import abandoned_run, is_single_run
+from coord._reporting.job_status import JobStatus
 from coord.cli import job_output
 from coord.cli.flags import add_node_arguments, seconds
 from coord.cli.job_store import ControlStore
 from coord.cli.output import report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
+from coord.errors import CoordError
 
 _Action = Callable[[JobStore, argparse.Namespace], int]
 
@@ -122,7 +128,7 @@ def _ls(store: JobStore, args: argparse.Namespace) -> int:
 
 def _show(store: JobStore, args: argparse.Namespace) -> int:
     job = find_job(store, args.name, whole=args.output == "json")
-    items = {"items": item_rows(job.set)} if job.set else {}
+    items = {"items": [item_row(name, item) for name, item in job.items.items()]} if job.set else {}
     return _report(args, job_output.as_json(args.name, job) | items, *job_output.job_lines(args.name, job))
 
 
@@ -149,8 +155,10 @@ def _resume(store: JobStore, args: argparse.Namespace) -> int:
 def _run(store: JobStore, args: argparse.Namespace) -> int:
     job = find_job(store, args.name)
     operations.refuse_set(job, "run")
+    if args.due is None:
+        _refuse_ambiguous_run(args.name, job)
     if job.state == PAUSED:
-        store.warn(f"Job {args.name!r} is paused. This command does not resume it.")
+        store.warn(f"Job {shown_job(args.name)} is paused. This command does not resume it.")
     key, attempt = trigger(store, args.name, _operator(), args.due, args.again, args.timeout)
     result = {"name": args.name, "key": key, "outcome": DONE, "attempt": None}
     if attempt is None:
@@ -161,16 +169,34 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
     return OK if attempt.state == DONE else FAILED
 
 
+def _refuse_ambiguous_run(name: str, job: JobStatus) -> None:
+    """Keep an operator who wants to repeat a failed run from using up the item's future run instead."""
+    run = job.summary
+    if job.item is None or not is_single_run(job) or job.item.next <= job.as_of or run is None:
+        return
+    upcoming = period_key(job.item.next)
+    if run.failures and run.key not in ("", upcoming):
+        raise CommandError(
+            f"{job_output.title(name)} was not run, because it has both a failed run and a future one. To repeat the "
+            f"failed run, use `{run_command(name, run.key)}`. To start the future run now, pass --due={upcoming}.",
+            FAILED,
+        )
+
+
 def _cancel(store: JobStore, args: argparse.Namespace) -> int:
     if args.remote_key and not os.path.exists(args.remote_key):
         # A local member needs no key file, so the command would ignore the flag, and cancel another key's run.
         raise CommandError("--key names a key file that does not exist. To select a run, pass --run KEY.", USAGE)
     worker, key = operations.cancel(store, args.name, _operator(), args.run)
+    outlook = "may be retried unless the job is paused"
+    with suppress(CoordError, *store.errors):  # the cancel has taken effect, so the command must not fail
+        if (run := abandoned_run(find_job(store, args.name), store.now())) and run.key == key:
+            outlook = f"will not be retried, because {run.reason}"
     return _report(
         args,
         {"name": args.name, "key": key, "worker": worker},
         f"The run of {job_output.title(args.name)}{f' for {key}' if key else ''} in {worker} was cancelled.",
-        "It counts as failed, and may be retried unless the job is paused.",
+        f"It counts as failed, and {outlook}.",
         "A regular function is not interrupted, but it has lost the job's lock.",
     )
 

@@ -6,12 +6,15 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from coord._features.dashboard.job_rows import counts_text, is_extra_run, is_given_up, item_rows, next_due, retry_time
+from coord._features.dashboard.job_rows import counts_text, item_row
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, timestamp
 from coord._records.job_attempts import Attempt
 from coord._records.job_pause import Pause
+from coord._records.job_trigger import run_command
 from coord._records.names import item_of, set_of
 from coord._records.set_summary import SetSummary
+from coord._records.timetable import is_due_key
+from coord._reporting.job_outlook import NO_ATTEMPTS, abandoned_run, is_single_run, next_due, retry_time
 from coord._reporting.job_status import JobStatus
 from coord.cli.output import RED, YELLOW, table, zoned_time
 
@@ -77,30 +80,38 @@ def job_lines(name: str, job: JobStatus) -> Iterator[str]:
     if job.keys is not None:
         yield f"keys:      {job.keys}"
         yield "retry:     only if the application calls the job with the same key"
-    elif is_given_up(job):
-        yield "retry:     no attempt is left"
-    elif job.state == "failing" and is_extra_run(job):
-        yield "retry:     none, because the run was manual"
-    elif job.state == "failing" and job.attempts and (retry_at := job.attempts[0].retry_at) is not None:
-        end = "the period ends" if job.schedule is None else "the next due time comes"
-        yield f"retry:     not before {zoned_time(retry_at)}, unless {end} first"
+    else:
+        yield from _retry_lines(name, job)
     failed = [attempt for attempt in job.attempts if attempt.state not in (DONE, RUNNING)]
     for attempt in dict.fromkeys(job.attempts[:_ATTEMPTS_SHOWN] + failed[:_ATTEMPTS_SHOWN]):
         yield ""
         yield from attempt_lines(attempt)
 
 
+def _retry_lines(name: str, job: JobStatus) -> Iterator[str]:
+    if run := abandoned_run(job, timestamp()):
+        yield "retry:     " + (run.reason if run.reason == NO_ATTEMPTS else f"none, because {run.reason}")
+        if job.schedule is not None and is_due_key(run.key):
+            yield f"to run it: {run_command(name, run.key)}"
+    elif job.state == "failing" and job.attempts and (retry_at := job.attempts[0].retry_at) is not None:
+        end = "the period ends" if job.schedule is None else "the next due time comes"
+        condition = "" if is_single_run(job) else f", unless {end} first"
+        yield f"retry:     not before {zoned_time(retry_time(job, timestamp()) or retry_at)}{condition}"
+
+
 def _set_lines(job: JobStatus, summary: SetSummary) -> Iterator[str]:
     yield f"set:       {counts_text(summary)}"
     yield f"next:      {_next_due(job) if job.schedule else '-'}"
     yield f"workers:   {', '.join(job.workers) or 'none'}"
-    if not (rows := item_rows(summary)):
+    if not job.items:
         return
     yield ""
-    for row in rows:
+    for name, item in job.items.items():
+        row = item_row(name, item)
         worker = f", in progress in {row['running_on']}" if row["running_on"] else ""
         error = row["error"] and f": {row['error']}"
         yield f"item {row['item']!r}, due {zoned_time(row['due'])}: {row['state']}{worker}{error}"
+        yield from (f"  {line}" for line in _retry_lines(name, item))
     if len(summary.troubled) < summary.counts["failing"] + summary.counts["overdue"]:
         yield "Further items are failing or overdue."
     yield "Pass --item ITEM to see the attempts of an item."
@@ -119,7 +130,9 @@ def pause_end(pause: Pause) -> str:
 
 def _next_due(job: JobStatus) -> str:
     due = next_due(job, timestamp())
-    return "after the pause" if due is None else zoned_time(due)
+    if due is not None:
+        return zoned_time(due)
+    return "after the pause" if job.state == PAUSED or (job.set and job.set.counts[PAUSED]) else "none"
 
 
 def _result(attempt: Attempt) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -15,11 +16,11 @@ from coord._features.elections.transfers.listing import list_elections
 from coord._features.elections.transfers.operation import transfer
 from coord._features.jobs import operations, triggers
 from coord._features.jobs.controls import RUN_TRIGGERED, SCHEDULE_NAMES
-from coord._features.jobs.listing import list_jobs
+from coord._features.jobs.listing import find_job, list_jobs
 from coord._features.jobs.records import DONE, PAUSED, RUNNING, check_duration
 from coord._features.jobs.store import CoordinatorStore
 from coord._records.job_summary import TEXT_LENGTH_MAX
-from coord._records.names import ELECTION_NAME_BYTES_MAX
+from coord._records.names import ELECTION_NAME_BYTES_MAX, item_job, shown_job
 from coord._reporting.job_status import JobStatus
 from coord.errors import CoordError, ErrorKind, OutcomeUnknown, kind_of
 
@@ -45,6 +46,14 @@ class Action(NamedTuple):
     again: bool = False
     #: The next leader of an election.
     to: str | None = None
+    #: An item of the set `name`.
+    item: str | None = None
+    #: The due time to run, in ISO 8601.
+    due: str | None = None
+
+    @property
+    def job(self) -> str:
+        return self.name if self.item is None else item_job(self.name, self.item)
 
     @property
     def subject(self) -> str:
@@ -58,8 +67,8 @@ def parse_action(body: bytes) -> Action:
         action = Action(**{field: value for field, value in fields.items() if value is not None})
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise ValueError(
-            'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again" '
-            'and "to" may be added.'
+            'The body is invalid. Send a JSON object with "action" and "name". Only "reason", "duration", "again", '
+            '"item", "due" and "to" may be added.'
         ) from None
     if action.action not in (known := [*_ACTIONS, _TRANSFER]):
         raise ValueError(f"The action {action.action!r:.50} is unknown. Send one of: {', '.join(known)}.")
@@ -69,6 +78,12 @@ def parse_action(body: bytes) -> Action:
         check_name(action.to, "candidate", OWNER_BYTES_MAX)
         if not is_transfer:
             raise ValueError('Only "transfer" accepts "to".')
+    if action.item is not None:
+        check_name(action.item, "item", NAME_BYTES_MAX)
+        if action.action not in ("run", "cancel"):
+            raise ValueError('Only "run" and "cancel" accept "item".')
+    if _due_of(action) is not None and action.action != "run":
+        raise ValueError('Only "run" accepts "due".')
     check_duration("duration", action.duration)
     reason = action.reason
     if (
@@ -84,6 +99,13 @@ def parse_action(body: bytes) -> Action:
     return action
 
 
+def _due_of(action: Action) -> datetime | None:
+    try:
+        return None if action.due is None else datetime.fromisoformat(action.due)
+    except (ValueError, TypeError):
+        raise ValueError('"due" is invalid. Send a time such as "2026-12-20T02:00:00+00:00".') from None
+
+
 def perform(caller: Caller, action: Action, user: str) -> Reply:
     """Perform the action, and return a reply with a `message`. Blocks for a few seconds, and raises CoordError."""
     caller.await_start(_SECONDS)
@@ -97,6 +119,8 @@ def perform(caller: Caller, action: Action, user: str) -> Reply:
     # Inside `coord.testing.in_memory`, a schedule is not stored before its first run.
     if job is None and action.name not in SCHEDULE_NAMES.get(caller):
         raise UnknownJob(f"There is no job {action.name!r} with a schedule or a recorded run.")
+    if action.item is not None:
+        job = find_job(store, action.job)
     if job is not None and action.action in ("run", "cancel"):
         operations.refuse_set(job, action.action)
     try:
@@ -129,8 +153,8 @@ def _resume(request: _Request) -> Reply:
 
 
 def _cancel(request: _Request) -> Reply:
-    name = request.action.name
-    worker = operations.cancel(request.store, name, request.user).worker
+    name = shown_job(request.action.job, quoted=False)
+    worker = operations.cancel(request.store, request.action.job, request.user).worker
     return {
         "message": f"The run of {name} in {worker} was cancelled, and counts as failed. A regular function is not "
         "interrupted, but it has lost the job's lock."
@@ -139,22 +163,27 @@ def _cancel(request: _Request) -> Reply:
 
 def _run(request: _Request) -> Reply:
     caller, store, action, job, user = request
-    name, paused = action.name, " It remains paused." if job.state == PAUSED else ""
+    name = shown_job(action.job, quoted=False)
+    due = _due_of(action)
+    is_declared = action.item is not None or action.name in SCHEDULE_NAMES.get(caller)
+    paused = " It remains paused." if job.state == PAUSED else ""
     try:
-        if (run_in_memory := RUN_TRIGGERED.get(caller)) is not None and name in SCHEDULE_NAMES.get(caller):
-            has_run = run_in_memory(caller, name, None, action.again, _SECONDS).outcome != DONE
+        if (run_in_memory := RUN_TRIGGERED.get(caller)) is not None and is_declared:
+            has_run = run_in_memory(caller, action.job, due, action.again, _SECONDS).outcome != DONE
         else:
             store.deadline = store.clock() + _SECONDS + triggers.WITHDRAW_SECONDS
-            attempt = triggers.trigger(store, name, user, None, action.again, _SECONDS)[1]
+            attempt = triggers.trigger(store, action.job, user, due, action.again, _SECONDS)[1]
             if attempt is not None and attempt.state != DONE:
-                raise CoordError(f"Job {name!r} failed in {attempt.worker}: {attempt.error or 'it was interrupted'}")
+                cause = attempt.error or "it was interrupted"
+                raise CoordError(f"Job {shown_job(action.job)} failed in {attempt.worker}: {cause}")
             has_run = attempt is not None
     except OutcomeUnknown as error:
         if kind_of(error) != ErrorKind.STILL_RUNNING:
             raise
         return {"message": f"{name} has started, and was still running after {_SECONDS:g} s.{paused}"}
     if not has_run:
-        return {"message": f"{name} was not run, because its latest due time has already completed.", "completed": True}
+        which = "its latest due time" if due is None else "that due time"
+        return {"message": f"{name} was not run, because {which} has already completed.", "completed": True}
     return {"message": f"{name} ran successfully.{paused}"}
 
 

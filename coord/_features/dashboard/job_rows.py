@@ -2,40 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 
 from coord._features.jobs.records import PAUSED, RUNNING
+from coord._features.jobs.successes import due_of
 from coord._platform.strings import first_line
 from coord._records.job_attempts import Attempt
 from coord._records.names import item_of
-from coord._records.set_summary import COUNTED, TROUBLED_MAX, SetSummary
-from coord._records.timetable import Timetable
+from coord._records.set_summary import COUNTED, SetSummary
+from coord._records.timetable import period_key
+from coord._reporting.job_outlook import abandoned_run, is_given_up, is_single_run, next_due, retry_time
 from coord._reporting.job_status import JobStatus, last_error, state_of
-from coord.errors import ConfigurationError
 
 #: The states of a job, worst first.
 STATES = "failing", "unserved", "overdue", PAUSED, RUNNING, "waiting", "scheduled", "idle"
-
-
-def retry_time(job: JobStatus, now: float) -> float | None:
-    """Return the Unix time at which a failing schedule's retry delay ends, or None if it is not waiting for that."""
-    if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
-        return None
-    last = job.attempts[0]
-    if last.retry_at is None or is_extra_run(job):
-        return None
-    return last.retry_at if now < last.retry_at < (next_due(job, now) or 0.0) else None
-
-
-def is_extra_run(job: JobStatus) -> bool:
-    """Return whether the latest attempt was a manual run that the schedule does not need, and so does not retry."""
-    return job.schedule is not None and not job.schedule.overdue and any(one.triggered_by for one in job.attempts[:1])
-
-
-def is_given_up(job: JobStatus) -> bool:
-    """Return whether the job's latest attempt was unsuccessful, and the last that its `attempts` option allows."""
-    return job.state == "failing" and job.keys is None and any(attempt.is_last for attempt in job.attempts[:1])
 
 
 def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
@@ -50,6 +30,7 @@ def job_row(name: str, job: JobStatus, now: float) -> dict[str, Any]:
         "next": next_due(job, now),
         "retry_at": retry_time(job, now),
         "given_up": is_given_up(job),
+        **_no_retry(job, now),
         "overdue": schedule.overdue if schedule else 0.0,
         "pause": pause and {"by": pause.by, "reason": pause.reason, "since": pause.since, "until": pause.ends},
         "workers": len(job.workers),
@@ -67,21 +48,41 @@ def counts_text(summary: SetSummary) -> str:
     return ", ".join([summary.size, *(f"{counts[state]} {state}" for state in COUNTED if counts[state])])
 
 
-def item_rows(summary: SetSummary) -> list[dict[str, Any]]:
-    """Return a bounded list of a set's failing and overdue items, followed by running ones, which may be the cause."""
-    running = [item for item in summary.items.values() if item.run and item.run.state == RUNNING]
-    running.sort(key=lambda item: item.run.began if item.run else 0.0)
-    return [
-        {
-            "item": item_of(schedule.name),
-            "state": state,
-            "due": schedule.next,
-            "failures": run.failures if run else 0,
-            "running_on": run.by if run and run.state == RUNNING else None,
-            "error": first_line(run.error) if run else "",
-        }
-        for schedule, run, state, _ in dict.fromkeys(summary.troubled + running[:TROUBLED_MAX])
-    ]
+def item_row(name: str, job: JobStatus) -> dict[str, Any]:
+    """Format an item of a set. Its due time is that of the failed or running attempt, if it has such an attempt."""
+    assert job.item is not None
+    run = job.summary
+    attempted = due_of(run.key) if run and (run.failures or run.state == RUNNING) else None
+    due = job.item.next if attempted is None else attempted
+    # A recurring item that is merely late runs for its latest due time, which only a worker can compute.
+    is_exact = attempted is not None or is_single_run(job) or abandoned_run(job, job.as_of)
+    return {
+        "item": item_of(name),
+        "state": job.state,
+        "due": due,
+        "key": period_key(due) if is_exact else None,
+        "next": next_due(job, job.as_of),
+        "retry_at": retry_time(job, job.as_of),
+        **_no_retry(job, job.as_of),
+        "failures": run.failures if run else 0,
+        "running_on": run.by if run and run.state == RUNNING else None,
+        "error": last_error(job) if run and run.state != RUNNING else "",
+    }
+
+
+def job_details(job: JobStatus, now: float, tracebacks: bool) -> dict[str, Any]:
+    """Return the fields that `job.json` has in addition to those of `job_row`."""
+    details = {"attempts": [attempt_row(attempt, now, tracebacks) for attempt in job.attempts]}
+    if job.set is not None:
+        details["items"] = [
+            item_row(name, item) | {"traceback": item.attempts[0].traceback if tracebacks and item.attempts else None}
+            for name, item in job.items.items()
+        ]
+    return details
+
+
+def _no_retry(job: JobStatus, now: float) -> dict[str, str]:
+    return {"no_retry": run.reason} if (run := abandoned_run(job, now)) else {}
 
 
 def attempt_row(attempt: Attempt, now: float, tracebacks: bool) -> dict[str, Any]:
@@ -100,14 +101,3 @@ def _run(attempt: Attempt, now: float) -> dict[str, Any]:
     ended = now if attempt.state == RUNNING else attempt.ended
     seconds = None if ended is None else round(max(0.0, ended - attempt.began), 3)
     return {"state": attempt.state, "started": round(attempt.began, 3), "seconds": seconds}
-
-
-def next_due(job: JobStatus, now: float) -> float | None:
-    """Return the next due time, or the missed one if the job is overdue. Return None if it is paused or unscheduled."""
-    if job.schedule is None or job.state == PAUSED:
-        return None
-    # The stored due time advances only when a run succeeds.
-    if job.state in (RUNNING, "failing") and job.set is None:
-        with suppress(ConfigurationError):  # this machine may lack the time zone
-            return Timetable(job.schedule.when, job.schedule.tz).after(now) or job.schedule.next
-    return job.schedule.next

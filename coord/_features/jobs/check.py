@@ -23,7 +23,7 @@ from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
 from coord._process.server import recycling_postponed
-from coord._records.job_trigger import Trigger
+from coord._records.job_trigger import Trigger, run_command
 from coord._records.names import item_of, set_of, shown_job
 from coord._records.work import Work
 from coord.errors import Conflict, CoordError, OutcomeUnknown, QueueFull, Unavailable
@@ -172,7 +172,7 @@ class ScheduleCheck:
             return Finding(is_answered=True)
         if (due := plan.pending()) is None:
             return Finding()
-        run = schedule.new_run(due, store)
+        run = schedule.new_run(due, store, self._key[0].get("first"))
         if self.step is not Step.START or plan.is_missed():
             if (finding := self._find_obstacle(due, run)) is not None:
                 return finding
@@ -182,7 +182,7 @@ class ScheduleCheck:
 
     def _answer(self, trigger: Trigger) -> Finding:
         try:
-            due, run = self._schedule.prepare_triggered_run(self._store, trigger)
+            due, run = self._schedule.prepare_triggered_run(self._store, trigger, self._key[0].get("first"))
         except (ValueError, OverflowError) as error:
             self._store.commit(answer_trigger(trigger, error=str(error)))
             return Finding(is_answered=True)
@@ -218,9 +218,7 @@ class ScheduleCheck:
         elif obstacle == GIVEN_UP or (obstacle in (None, RESTING) and plan.is_missed()):
             reason = "it has no attempts left" if obstacle == GIVEN_UP else "its grace period has passed"
             if not schedule.is_item or self._timer.is_unreported((set_of(schedule.name), reason)):
-                _log.warning(
-                    "Schedule %s: the run for %s was abandoned, because %s.", shown_job(schedule.name), run.key, reason
-                )
+                self._report_abandoned(run, reason)
         elif obstacle is None:
             return None
         else:
@@ -229,6 +227,17 @@ class ScheduleCheck:
             return Finding(None, tries=tries, retry_at=retry_at)
         plan.finish()
         return Finding()
+
+    def _report_abandoned(self, run: JobInvocation, reason: str) -> None:
+        name = self._schedule.name
+        _log.warning(
+            "Schedule %s: the run for %s was abandoned, because %s. `%s` runs it.%s",
+            shown_job(name),
+            run.key,
+            reason,
+            run_command(name, run.key),
+            " `coord job show` lists any other such items." if self._schedule.is_item else "",
+        )
 
     def _run(self, due: float, run: JobInvocation, may_start: Callable[[float], bool]) -> Finding | None:
         """Take the job's lock and run the job. Return None if the run neither started nor was already done."""
@@ -278,6 +287,8 @@ class ScheduleCheck:
             with suppress(CoordError):  # the retry delay then ends with its key
                 if not self._ended.locked():
                     tries, retry_at = run.retry_delay()
+                if schedule.has_moved_on(store, due):
+                    self._report_abandoned(run, "its item has been given another time")
             return Finding(has_failed=True, tries=tries, retry_at=retry_at)
         finally:
             run.with_success = None  # it refers to `run`

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import partial
@@ -98,6 +99,10 @@ class Schedule:
         """Return whether to report that the run before `due` never started. Only an item can wait that long."""
         return False
 
+    def has_moved_on(self, store: CoordinatorStore, due: float) -> bool:
+        """Return whether an edit has dropped the run for `due`. Only an item can be edited."""
+        return False
+
     def has_same_times(self, other: Schedule) -> bool:
         """Return whether the plan of this schedule is valid for `other` too."""
         return (self.path, self.grace, self._jitter) == (other.path, other.grace, other._jitter)
@@ -120,9 +125,15 @@ class Schedule:
     def _bind(self, due: float, hold: Hold) -> Callable[[], Any]:
         return partial(self.function.invoke, (), {}, {"due": self.timetable.moment(due), "hold": hold})
 
-    def new_run(self, due: float, store: CoordinatorStore) -> JobInvocation:
-        """Return the `JobInvocation` for the timer's run at `due`."""
-        return self.job.new_run(self.function, self.name, period_key(due), False, store)
+    def new_run(self, due: float, store: CoordinatorStore, first: object) -> JobInvocation:
+        """Return the `JobInvocation` for the timer's run at `due`. `first` is that field of the timetable's key."""
+        grace_end = self._grace_end(due, first)
+        return self.job.new_run(self.function, self.name, period_key(due), False, store, grace_end=grace_end)
+
+    def _grace_end(self, due: float, first: object) -> float:
+        if self.grace is None or due == first:
+            return math.inf
+        return self._jitter.start(due, self.timetable.after(due)) + self.grace
 
     def check_call(self, arguments: Sequence[object], keywords: Mapping[str, object], due: object) -> None:
         """Raise TypeError if the arguments of a call do not fit the function."""
@@ -139,18 +150,32 @@ class Schedule:
 
         `moment` is the requested due time, which is validated here. None selects the most recent due time.
         """
-        return self._prepare(check_due(self.name, moment), CoordinatorStore(self.caller), None)
+        store = CoordinatorStore(self.caller)
+        due, is_backfill = self._select_due(check_due(self.name, moment), store, None)
+        return due, self.job.new_run(self.function, self.name, period_key(due), is_backfill, store)
 
-    def prepare_triggered_run(self, store: CoordinatorStore, trigger: Trigger) -> tuple[float, JobInvocation]:
+    def prepare_triggered_run(
+        self, store: CoordinatorStore, trigger: Trigger, first: object = None
+    ) -> tuple[float, JobInvocation]:
         """Like `prepare_manual_run`, but a time without a zone is in the schedule's time zone."""
         moment = datetime.fromisoformat(trigger.due) if trigger.due else None
         if moment is not None and moment.tzinfo is None:
             moment = moment.replace(tzinfo=self.timetable.zone)
-        return self._prepare(moment, store, trigger)
+        if moment is not None and self._is_former_run(store, due := round(moment.timestamp(), 3)):
+            is_backfill = True
+        else:
+            due, is_backfill = self._select_due(moment, store, trigger)
+        grace_end = self._grace_end(due, first)
+        return due, self.job.new_run(self.function, self.name, period_key(due), is_backfill, store, trigger, grace_end)
 
-    def _prepare(
+    def _is_former_run(self, store: CoordinatorStore, due: float) -> bool:
+        """Return whether a run for `due` was started under another timetable, and is still on record."""
+        return bool(store.read(record_path(self.name, period_key(due)), True)[1]) and not self.timetable.includes(due)
+
+    def _select_due(
         self, moment: datetime | None, store: CoordinatorStore, trigger: Trigger | None
-    ) -> tuple[float, JobInvocation]:
+    ) -> tuple[float, bool]:
+        """Return the due time of a manual run, and whether it is a backfill. Raises ValueError for an invalid time."""
         now = store.now()
         requested = now if moment is None else moment.timestamp()
         if requested > now:
@@ -160,9 +185,7 @@ class Schedule:
             advice = "Pass a later time." if due is None else f"The previous due time is {self.timetable.moment(due)}."
             raise ValueError(f"{moment or 'Now'} is not a due time of schedule {shown_job(self.name)}. {advice}")
         # A backfill does not become the job's current period.
-        return due, self.job.new_run(
-            self.function, self.name, period_key(due), due != self.timetable.latest(now), store, trigger
-        )
+        return due, due != self.timetable.latest(now)
 
     def report_manual_run(self, due: float, report: JobRun) -> JobRun:
         """Clear the overdue alert after a manual call has completed a run, and return `report`.
@@ -196,6 +219,8 @@ class Schedule:
     def _completed(
         self, stored: rules.StoredTimetable | None, due: float, now: float, ran: bool
     ) -> rules.StoredTimetable | None:
+        if not self.timetable.includes(due):
+            return stored
         return rules.completed(self.timetable, stored, due, now, ran=ran, jitter=self._jitter)
 
     def _update(self, store: CoordinatorStore, value: rules.StoredTimetable, revision: int) -> Update:

@@ -30,7 +30,7 @@ from coord._platform.logs import Log
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
-from coord._records.names import job_lock, key_job, set_of, shown_job
+from coord._records.names import has_item, job_lock, key_job, set_of, shown_job
 from coord.errors import (
     AlreadyHeld,
     ClosedError,
@@ -368,10 +368,14 @@ class JobInvocation:
         is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record))
         if period.trigger is not None and (period.explicit or is_repeat):
             return "A backfill or a repeat is not retried."
+        if self._store.now() + (period.delay(self._attempt) if is_recorded else 0.0) > period.grace_end:
+            return "Its grace period leaves no time for a retry."
         if not is_recorded:
             return "The run has lost the job's lock, so it may be repeated."
         if period.trigger is not None:
             return "A manual run is retried only if the schedule was still waiting for that run."
+        if has_item(period.name):
+            return f"Unless the item has another due time by then, it is retried in {period.delay(self._attempt):g} s."
         return f"The next attempt can start in {period.delay(self._attempt):g} s, unless the period is over by then."
 
     def _log_result(self, error: BaseException | None) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
+from heapq import nlargest
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -34,11 +35,13 @@ from coord._records.set_summary import (
     without_parts,
 )
 from coord._records.timetable import SCHEDULES, SERVING, serving_owner
-from coord._reporting.job_status import JobStatus, with_states, workers_in
+from coord._reporting.job_status import JobStatus, item_status, with_states, workers_in
 from coord.errors import CoordError
 
 #: How often a job's records are read again if a run starts or ends while they are being read.
 _REREADS_MAX = 5
+#: A set lists the last attempt of this many items.
+_SET_ATTEMPTS_MAX = 20
 
 
 class Record(NamedTuple):
@@ -107,7 +110,14 @@ def statuses_of(store: JobSource, only: str | None, runs: dict[str, JobRuns]) ->
         for job in overview.jobs
     }
     pauses = without_parts(pauses_of(store, only))  # unlike `overview_of`, this raises if they cannot be read
-    return with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
+    jobs = with_states(jobs, pauses, overview.schedules, serving, now, sets.values())
+    for name, summary in sets.items():
+        started = (item.run for item in summary.items.values() if item.run)
+        latest = nlargest(_SET_ATTEMPTS_MAX, started, key=attrgetter("began"))
+        jobs[name].attempts = [attempt for run in latest for attempt in runs[run.name].attempts()[:1]]
+        for item in jobs[name].items.keys() & runs.keys():
+            jobs[name].items[item].attempts = runs[item].attempts()
+    return jobs
 
 
 def find_job(store: JobSource, name: str, *, whole: bool = False) -> JobStatus:
@@ -128,12 +138,11 @@ def _find_item(store: JobSource, name: str) -> JobStatus:
         raise CoordError(f"Job {set_of(name)!r} is not a schedule set, so it has no items. Omit --item.")
     if (item := parent.set.items.get(name)) is None:
         raise CoordError(f"Schedule set {set_of(name)!r} has no item {item_of(name)!r}.")
-    now = store.now()
-    (schedule,) = summarize_schedules([item.schedule], filter(None, [item.run]), now)
-    schedule = schedule._replace(overdue=max(0.0, now - item.deadline))
-    pause = parent.pause if parent.state == PAUSED else next(iter(pauses_of(store, name)), None)
-    runs = runs_of(store, name).get(name)
-    return JobStatus(item.state, schedule, item.run, pause, parent.workers, runs.attempts() if runs else [])
+    job = item_status(parent, item)
+    job.pause = parent.pause if parent.state == PAUSED else next(iter(pauses_of(store, name)), None)
+    if runs := runs_of(store, name).get(name):
+        job.attempts = runs.attempts()
+    return job
 
 
 def _is_selected(name: str, only: str | None) -> bool:

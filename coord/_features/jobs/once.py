@@ -284,6 +284,7 @@ class JobSettings:
         explicit: bool,
         store: CoordinatorStore | None = None,
         trigger: Trigger | None = None,
+        grace_end: float = math.inf,
     ) -> JobInvocation:
         """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
         passed the key."""
@@ -292,7 +293,10 @@ class JobSettings:
             warn_if_reserved(self.caller, "job", name)
         period = Period(name, check_key(key), explicit, self._attempts, self.retry, self._keep, self._backoff, trigger)
         period = period._replace(
-            is_scheduled=self._is_scheduled, has_own_lock=self._lock_per_key, is_resumable=not function.takes("hold")
+            is_scheduled=self._is_scheduled,
+            has_own_lock=self._lock_per_key,
+            is_resumable=not function.takes("hold"),
+            grace_end=grace_end,
         )
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None

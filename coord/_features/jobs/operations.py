@@ -187,7 +187,7 @@ def _remove_item(store: JobStore, name: str) -> None:
         find_job(store, name)
     # Every write of a run requires the timetable, so no key is added after this.
     store.delete(timetable_path(name))
-    for prefix in (RETRY_DELAYS, RECORDS):
+    for prefix in (RETRY_DELAYS, SCHEDULES, RECORDS):
         for entry in entries_of(store, prefix, name):
             _delete(store, name, entry.key, entry.revision)
     store.delete(COMPLETED + name)

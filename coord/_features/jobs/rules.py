@@ -111,6 +111,8 @@ class Period(NamedTuple):
     has_own_lock: bool = False
     #: Whether an attempt may continue after an outage. See `coord._features.jobs.resumption`.
     is_resumable: bool = False
+    #: The time after which a schedule's timer starts no attempt. Only for display.
+    grace_end: float = math.inf
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""
@@ -252,6 +254,8 @@ def begin(period: Period, read: Read, by: str, now: float, host: str | None = No
         record["is_last"] = True  # only for display: a later deployment may allow more attempts
     if period.has_own_lock:
         record["own_lock"] = True
+    if period.grace_end < math.inf:
+        record["grace_end"] = period.grace_end
     if period.is_resumable:
         record["resumable"] = True
     if period.is_scheduled:

@@ -12,8 +12,12 @@ import coord
 from cli.harness import error_line, output, parsed
 from coord._backends import metric_readers
 from coord._features.calls.caller import caller_of
+from coord._features.dashboard.job_rows import job_details
+from coord._features.jobs.listing import find_job
+from coord._features.jobs.store import CoordinatorStore
 from coord.contrib import dashboard
 from monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
+from schedules.sets import FUTURE
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 
@@ -69,6 +73,9 @@ def test_commands(here, reports, workdir):
         assert "--item" in error_line(1, "job", command, *at)
     for command in ("show", "pause", "resume", "run", "cancel", "remove"):
         assert "has no item 'x'" in error_line(1, "job", command, *at, "--item", "x")
+    backfill = "job", "run", *at, "--item", "good", "--due", "2020-02-29 02:00"
+    assert "attempt 1: succeeded" in output(*backfill)
+    assert "attempt 2: succeeded" in output(*backfill, "--again")
     for command in ("run", "pause", "resume", "remove"):
         output("job", command, *at, "--item", "good")
     assert not [key for key in here.config.keys("coord/") if "good" in key]
@@ -137,6 +144,40 @@ def test_the_dashboard(here, reports, browser):  # noqa: F811
         page = Page(browser, origin + "/")
         page.until(lambda: page.jobs() == {"reports": "failing"})
         page.click(".toggle")
-        page.until(lambda: page.texts(".attempt b") == [BAD] and page.texts(".actions button") == ["Pause"])
+        page.until(lambda: page.texts(".attempt b") == [BAD])
+        assert page.texts(".actions button") == ["Pause", "Run now", "Cancel run"]
+        assert "raise OSError" in page.text(".attempt pre")
+        assert "ago" in page.text(".last")
         page.click("button", "Pause")
         page.until(lambda: page.jobs() == {"reports": "paused"})
+
+
+def test_the_dashboard_cancels_and_repeats_the_run_of_an_item(here, browser):  # noqa: F811
+    release = threading.Event()
+    dues = []
+
+    @here.schedule_set("invoices")
+    def invoice(item, due):
+        invoice.set(item, FUTURE)
+        dues.append(due)
+        release.wait(MAX_WAIT)
+
+    invoice.set(BAD, PAST)
+    until(lambda: dues)
+    with serving(dashboard.wsgi(here, authorize=lambda request: True)) as origin:
+        page = Page(browser, origin + "/#jobs/invoices")
+        page.until(lambda: page.texts(".attempt [aria-disabled=false]") == ["Cancel run"])
+        page.click(".attempt button", "Cancel run")
+        page.until(lambda: page.texts(".attempt [aria-disabled=false]") == ["Run now"])
+        page.until(lambda: "will not be retried" in page.text(".attempt"))
+        release.set()
+        page.click(".attempt button", "Run now")
+        page.until(lambda: page.jobs() == {"invoices": "scheduled"})
+    assert dues == [PAST, PAST]
+    assert invoice.items()[BAD].when == FUTURE
+
+
+def test_a_page_without_tracebacks_omits_those_of_items(here, reports):
+    job = find_job(CoordinatorStore(caller_of(here)), "reports")
+    for tracebacks in (False, True):
+        assert ("raise OSError" in str(job_details(job, job.as_of, tracebacks))) == tracebacks

@@ -122,6 +122,7 @@ def test_bad_input_is_rejected(here, viewer):
     changes += [{"duration": value} for value in ("1h", -1, True, float("nan"), 10**400)]
     changes += [{"reason": value} for value in (1, "x" * 1000, "\ud800")]
     changes += [{"again": 1}, {"again": True}, {"action": "run", "duration": 1}, {"unknown": 1}]
+    changes += [{"item": "a"}, {"due": "2020-01-01"}, {"action": "run", "item": 1}, {"action": "run", "due": "soon"}]
     for body in b"", b"\xff", b"[]", b"{}", b"[" * 8000, *(json.dumps(PAUSE | change) for change in changes):
         response = viewer.post(content=body)
         assert response.status_code in (400, 411) and response.json()["message"], body

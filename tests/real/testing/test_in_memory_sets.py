@@ -44,6 +44,8 @@ def test_a_triggered_failure_and_its_retry(tmp_path):
     assert runs == [("a", PAST)] * 2
     with in_memory(here):
         assert reports.items() == {}
+        reports.__wrapped__("direct", due=PAST)
+        assert runs[-1] == ("direct", PAST)
 
 
 def test_an_async_item_runs_on_the_event_loop_of_the_test(tmp_path):

@@ -1,4 +1,4 @@
-"""A worker of 0.5.0 has no schedule sets. It ignores their items and keeps them."""
+"""Earlier releases keep the items of schedule sets. A worker of 0.5.0 has no sets, and ignores the items."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 
 import coord
 from cli.harness import environment
-from schedules.sets import check_items, item_keys, store_items
-from support.releases import RELEASE_0_5
+from schedules.sets import FUTURE, HOUR, PAST, check_items, item_keys, store_items
+from support.releases import RELEASE_0_5, RELEASE_0_6
 from support.waiting import MAX_WAIT
 
 #: After a line of input, runs and withdraws an ordinary schedule with the name of the set. Exits after another line.
@@ -52,3 +52,51 @@ def test_an_older_worker_ignores_and_keeps_the_items(release, tmp_path, member):
     with here:
         assert item_keys(here) == keys
         check_items(here)
+
+
+#: Serves both sets until the pending run is done, and prints the remaining items.
+ROLLED_BACK = """
+import sys, time, coord
+with coord.open(data_dir=sys.argv[1], registry=None, timeout=60.0) as here:
+    reports = here.schedule_set("reports")(lambda item: print("ran", item))
+    invoices = here.schedule_set("invoices", grace=3600)(lambda item: print("ran", item))
+    while "pending" in reports.items():
+        time.sleep(0.05)
+    print(*sorted(reports.items()))
+    print(*sorted(invoices.items()))
+"""
+
+
+@pytest.mark.parametrize("release", [RELEASE_0_6], indirect=True)
+def test_a_rollback_keeps_every_item(release, tmp_path):
+    here = coord.open(data_dir=tmp_path, registry=None, lazy=True, timeout=MAX_WAIT)
+    with here:
+        store_items(here)
+
+        @here.schedule_set("invoices", grace=HOUR)
+        def invoices(item):
+            invoices.set(item, FUTURE)
+            if item in broken:
+                raise OSError("down")
+
+        broken = {"failed", "repeated"}
+        for item in broken:
+            invoices.set(item, PAST)
+            with pytest.raises(coord.CoordError, match="down"):
+                invoices.trigger(item, timeout=MAX_WAIT)
+        broken.clear()
+        invoices.trigger("repeated", due=PAST, timeout=MAX_WAIT)
+        invoices.set("expired", PAST)
+        items = invoices.items()
+        keys = [key for key in item_keys(here) if "pending" not in key and "once-rests/invoices" not in key]
+    command = [sys.executable, "-c", ROLLED_BACK, str(tmp_path)]
+    variables = environment(PYTHONPATH=str(release))
+    older = subprocess.run(
+        command, env=variables, cwd="/", text=True, capture_output=True, timeout=MAX_WAIT, check=False
+    )
+    assert older.stdout.splitlines() == ["ran pending", "paused recurring", "expired failed repeated"], older.stderr
+    assert "Traceback" not in older.stderr
+    with here:
+        assert set(keys) <= set(item_keys(here))
+        assert invoices.trigger("failed", due=PAST, timeout=MAX_WAIT).outcome == "ran"
+        assert invoices.items() == items

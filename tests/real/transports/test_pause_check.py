@@ -6,10 +6,12 @@ import errno
 import select
 import signal
 import socket
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import zmq
 
 import coord
 from coord.transports import pause_check
@@ -306,3 +308,23 @@ def test_a_paused_member_in_memory_keeps_its_connections(tmp_path: Path) -> None
     until(lambda: a.kinds("b") == ["up", "still", "still"], a)
     assert isinstance(b, Member)
     harness.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the bytes of a connection")
+def test_only_data_from_the_peers_machine_is_counted() -> None:
+    transport = ZeroMQTransport("tcp://127.0.0.1:0")
+    transport.start()
+
+    def received(host: str) -> int:
+        transport.poll(0.01)
+        return sum(transport._bytes_from(Target("-", socket.AF_INET, (host, 9))).values())
+
+    try:
+        with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
+            dealer.linger = 0
+            dealer.connect(transport.address.replace("://", "://127.0.0.2:0;"))
+            dealer.send(bytes(5000))
+            until(lambda: received("127.0.0.2") > 5000)
+            assert received("127.0.0.3") == 0
+    finally:
+        transport.close()

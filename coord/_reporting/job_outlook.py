@@ -65,7 +65,10 @@ def is_given_up(job: JobStatus) -> bool:
 
 def retry_time(job: JobStatus, now: float) -> float | None:
     """Return the Unix time at which a failing schedule's retry delay ends, or None if it is not waiting for that."""
-    if job.state != "failing" or job.schedule is None or job.set is not None or not job.workers or not job.attempts:
+    if job.set is not None:
+        first = min(filter(None, (retry_time(item, now) for item in job.items.values())), default=None)
+        return first if first is not None and first <= (next_due(job, now) or 0.0) else None
+    if job.state != "failing" or job.schedule is None or not job.workers or not job.attempts:
         return None
     if (retry_at := job.attempts[0].retry_at) is None or abandoned_run(job, now):
         return None
@@ -80,9 +83,12 @@ def next_due(job: JobStatus, now: float) -> float | None:
     if job.schedule is None or job.state == PAUSED:
         return None
     if job.set is not None:
-        dues = [one.schedule.next for one in job.set.items.values() if one.state in (RUNNING, "waiting", "scheduled")]
+        unlisted = (one for name, one in job.set.items.items() if name not in job.items and one.state != PAUSED)
+        # The stored due time of a failing item usually remains in the past.
+        dues = [one.schedule.next for one in unlisted if one.state != "failing" or one.schedule.next > now]
         dues += filter(None, (next_due(item, now) for item in job.items.values()))
-        return min(dues, default=None)
+        is_cut = job.set.counts["failing"] > len(job.set.troubled)
+        return min(dues, default=job.schedule.next if is_cut else None)
     abandoned = abandoned_run(job, now)
     if is_single_run(job):
         is_over = abandoned is not None and abandoned.key == job.schedule.when

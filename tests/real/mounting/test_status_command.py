@@ -45,8 +45,9 @@ def test_the_problems_come_first(request, directory, backend):
         until(lambda: parsed("status", *flags)["problems"] == report["problems"], "the same list")
         first, empty, group, *_ = lines_from("failing: ", *flags)
         check_elections(here, flags)
-    assert (first, empty) == (
-        "failing: bills: The last attempt failed: OSError('the disk is full'). `coord job show` has the details.",
+    assert (re.sub(r"--due=[\d:T+-]+", "--due=TIME", first), empty) == (
+        "failing: bills: The last attempt failed: OSError('the disk is full'). The run will not be retried, because "
+        "no attempt is left. `coord job run bills --due=TIME` runs it. `coord job show` has the details.",
         "",
     )
     assert group.startswith("group ")

@@ -144,6 +144,13 @@ def test_a_final_failure_promises_no_retry(site, command, caplog, is_set, limit)
     assert not problems(site)
 
 
+def test_a_set_shows_the_last_run_and_the_retry_of_its_item(site):
+    declare(site, fail, immediately=True).set("a", DAY)
+    site.group.run(2)
+    (listed,) = list_jobs(store_of(site)).values()
+    assert re.search(r"failed +at \d .* in \d+ s", job_output.job_table({"set": listed})[1])
+
+
 def test_grace_does_not_prevent_the_retry_of_an_immediate_run(site):
     site.declare(DAY, work=fail, immediately=True, grace=1, retry=5)
     site.group.run(3)

@@ -208,9 +208,8 @@ class ClientReader(WorkerReader):
             self.counters.changed()
             items = sum(len(one.items) for one in overview.sets.values())
             keys = len(runs[name].records) if name in runs else 0
-            seconds = (_LISTING_SECONDS + _LISTING_SECONDS_PER_ITEM * (items + keys)) * max(
-                1, len(self._listings) / _LISTINGS_MAX
-            )
+            seconds = _LISTING_SECONDS + _LISTING_SECONDS_PER_ITEM * (items + keys)
+            seconds *= max(1, len(self._listings) / _LISTINGS_MAX)
         except (CoordError, ValueError) as error:
             _log.info("Cannot list job %r for the metrics: %s", name, error)
         finally:

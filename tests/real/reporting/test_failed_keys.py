@@ -31,6 +31,7 @@ def test_a_success_does_not_hide_the_failed_keys_of_another_worker(site, monkeyp
     in_web(lambda: None, key="d")
 
     def scrape():
+        web.config["awake"] = True  # an idle etcd client wakes only to renew its lease, which is long in this test
         return Page(generate_latest(registry).decode())
 
     def problems():

@@ -21,6 +21,9 @@ from coord.cli.output import complain, needs_ascii, printable, report
 from coord.cli.selection import selected
 from coord.cli.subparsers import Subparsers
 
+#: The characters that commonly separate the levels of a key.
+_SEPARATORS = "/.:"
+
 
 def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
@@ -60,6 +63,8 @@ def import_(args: argparse.Namespace) -> int:
     if args.prune == "":  # usually an unset shell variable
         raise _refusal(repr(args.file), "the prefix of --prune is empty", "Pass a prefix, such as flags/")
     wanted = _load(args.file)
+    if args.prune is not None:
+        _check_nesting(args.file, wanted, args.prune)
     with selected(args).read() if args.dry_run else selected(args).connect() as client:
         check_release(args, client, "export or import settings")
         stored = _read_keys(client, list(wanted), args.timeout)
@@ -100,6 +105,33 @@ def _load(path: str) -> dict[str, bytes]:
     except ValueError as error:
         reason = str(error).partition(" Nothing was changed.")[0].removesuffix(".")
         raise _refusal(repr(path), reason, "Correct the file") from error
+    except MemoryError:
+        raise _refusal(repr(path), "it does not fit in memory", "Shorten its values, or split it by prefix") from None
+
+
+def _check_nesting(path: str, wanted: Mapping[str, bytes], prefix: str) -> None:
+    """Warn if the file nests the keys under `prefix` in an object. Refuse it if pruning would leave none of them."""
+    for key, value in wanted.items():
+        if prefix.startswith(key) and (flat := _flattened_key(key, decode_value(value), prefix)):
+            cause = f"{key!r} is a nested object, which is stored as one key with a dict value"
+            remedy = f"To import separate settings, write each key in full, such as {to_json(flat):.200}"
+            if not any(other.startswith(prefix) for other in wanted):
+                raise _refusal(repr(path), f"{cause}, so --prune would delete every setting under {prefix!r}", remedy)
+            complain(f"{cause}, so --prune does not keep the settings that it names. {remedy}.")
+
+
+def _flattened_key(key: str, value: object, prefix: str) -> str | None:
+    """Return a key under `prefix` that flattening `value` would produce, if there is one."""
+    if not isinstance(value, dict) or not prefix.startswith(key):
+        return None
+    for separator in _SEPARATORS:
+        for name, item in value.items():
+            flat: str = key.removesuffix(separator) + separator + name
+            if flat.startswith(prefix):
+                return flat
+            if found := _flattened_key(flat, item, prefix):
+                return found
+    return None
 
 
 def _refusal(subject: str, reason: str, remedy: str, code: int = USAGE) -> CommandError:

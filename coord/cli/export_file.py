@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import re
 from collections.abc import Mapping
 from json import JSONDecodeError
@@ -17,6 +18,11 @@ from coord.options import VALUE_BYTES_MAX
 FILE_BYTES_MAX = 64 << 20
 KEYS_MAX = 100_000
 _SPACE = re.compile(r"[ \t\r\n]*")
+_PUNCTUATION = re.compile(rb'\\.|[][{}",:]')
+#: The length of an escape such as \u0000, which is the longest spelling of one byte.
+_ESCAPE_BYTES = 6
+_CONSUL_EXPORT = re.compile(r'\[\s*\{(?=[^{}]*"key"\s*:)(?=[^{}]*"flags"\s*:)', re.IGNORECASE)
+_TRAILING_COMMA = re.compile(r",\s*[]}]")
 
 
 def format_file(values: Mapping[str, object], *, ascii_only: bool) -> str:
@@ -33,19 +39,79 @@ def parse_file(data: bytes) -> dict[str, bytes]:
     if len(data) > FILE_BYTES_MAX:
         raise ValueError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB, and must be split by prefix")
     try:
-        return _Parser(decode(data)).parse()
+        if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            data = decode(data).encode()
+        end = _start_of_huge_value(data)
+        return _Parser(decode(data[:end]), ends_at_huge_value=end is not None).parse()
     except UnicodeDecodeError as error:
         line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
         raise ValueError(f"line {line}: the text is not UTF-8, or UTF-16 with a byte-order mark") from None
     except JSONDecodeError as error:
-        raise ValueError(f"line {error.lineno}, column {error.colno}: {error.msg}") from None
+        cause = _name_cause(error)
+        raise ValueError(f"line {cause.lineno}, column {cause.colno}: {cause.msg}") from None
+
+
+def _start_of_huge_value(data: bytes) -> int | None:
+    """Return the offset of the first value that cannot fit in `VALUE_BYTES_MAX`, if there is one.
+
+    Decoding and parsing such a value could take 30 times its size in memory, so this only counts punctuation.
+    """
+    start = None
+    depth = 0
+    previous = 0
+    in_string = False
+    # Each of these three counts is a lower bound of the current value's encoded size.
+    commas = 0
+    headers = 0
+    string_bytes = 0.0
+    for match in _PUNCTUATION.finditer(data):
+        token = match[0]
+        if in_string:
+            string_bytes += (match.end() - previous) / _ESCAPE_BYTES
+            in_string = token != b'"'
+        elif token == b'"':
+            in_string = True
+        elif token in b"[{":
+            depth += 1
+            headers += 1
+        elif token in b"]}":
+            depth -= 1
+        elif depth == 1:
+            start = match.end() if token == b":" else None
+            commas = 0
+            headers = 0
+            string_bytes = 0.0
+        elif token == b":":
+            headers += 1
+        else:
+            commas += 1
+        if max(commas, headers, string_bytes) > VALUE_BYTES_MAX:
+            return start
+        previous = match.end()
+    return None
+
+
+def _name_cause(error: JSONDecodeError) -> JSONDecodeError:
+    """Return an error that names the common mistake behind `error`, or `error` itself."""
+    text = error.doc
+    if text.startswith(("//", "/*", "#"), error.pos):
+        return JSONDecodeError("JSON does not allow a comment", text, error.pos)
+    # Depending on its version, Python reports the position of the comma or of the bracket.
+    comma = _TRAILING_COMMA.match(text, text.rfind(",", 0, error.pos + 1))
+    if comma and comma.start() <= error.pos < comma.end() and text[error.pos] in ",]}":
+        return JSONDecodeError("JSON does not allow a trailing comma", text, comma.start())
+    if _CONSUL_EXPORT.match(text, error.pos):
+        reason = "this is a Consul export, but coord needs one object that maps each key to its value, without base64"
+        return JSONDecodeError(reason, text, error.pos)
+    return error
 
 
 class _Parser:
     """Parses the outer object, because `json` does not report the position of a duplicate key or an invalid value."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, ends_at_huge_value: bool) -> None:
         self._text = text
+        self._ends_at_huge_value = ends_at_huge_value
         self._position = 0
         self._values: dict[str, bytes] = {}
 
@@ -73,10 +139,9 @@ class _Parser:
                 raise ValueError(f"the file has more than {KEYS_MAX} keys, and must be split by prefix")
             if not is_setting(key):
                 raise ValueError(f"keys under {OWN_PREFIX!r} belong to coord")
+            if self._ends_at_huge_value and self._position == len(self._text):
+                raise ValueError(f"the value does not end within {VALUE_BYTES_MAX} bytes, the highest max_value_bytes")
             value, self._position = read_value(self._text, self._position)
-            # Each comma stands for at least one encoded byte, and counting is much faster than encoding.
-            if self._text.count(",", start, self._position) > VALUE_BYTES_MAX:
-                raise ValueError("the value exceeds max_value_bytes")
             self._values[key] = encode_value(value)
         except JSONDecodeError:
             raise

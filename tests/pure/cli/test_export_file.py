@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
 from coord._consensus.machine.values import encode_value
@@ -42,7 +44,13 @@ ERRORS = {
     "belong to coord": b'"coord/counter/a": 1}',
     "not UTF-8": b'"b": "\xe9"}',
     "column 6: Expecting value": b'"b": False}',
-    "a key in double quotes": b"}",
+    "a key in double quotes": b"b: 1}",
+    "column 1: .* a comment": b'// note\n"b": 1}',
+    "column 7: .* a comment": b'"b": [/* note */]}',
+    "column 9: .* a comment": b'"b": 1} # note',
+    "column 7: .* a trailing comma": b'"b": 1,\n}',
+    "column 8: .* a trailing comma": b'"b": [1, ]}',
+    "column 11: Expecting ','": b'"b": ",]" ]',
     "Expecting ','": b'"b": 1',
     "the end of the file": b'"b": 1}{}',
 }
@@ -59,3 +67,30 @@ def test_other_files(data, error, monkeypatch):
     monkeypatch.setattr(export_file, "FILE_BYTES_MAX", 2)
     with pytest.raises(ValueError, match=error):
         parse_file(data)
+
+
+def test_a_consul_export_is_named():
+    with pytest.raises(ValueError, match="Consul export"):
+        parse_file(b'[\n\t{\n\t\t"key": "flags/a",\n\t\t"flags": 0,\n\t\t"value": "MQ=="\n\t}\n]')
+
+
+@pytest.mark.parametrize(
+    ("start", "item", "end"), [('"😀', "xxx", '"'), ('"', r"\"", '"'), ("[", "{},", "1]"), ("[", "1.5,", "1]")]
+)
+def test_a_huge_value_is_refused_without_being_loaded(start, item, end, monkeypatch):
+    monkeypatch.setattr(export_file, "VALUE_BYTES_MAX", 1000)
+    data = f'{{"a": ["]"],\n"b": {start}{item * 1_000_000}{end}}}'.encode()
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueError, match=r"^line 2.*'b'.*max_value_bytes"):
+            parse_file(data)
+        assert tracemalloc.get_traced_memory()[1] < len(data)
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("value", ["\0" * 99, '\\",[' * 99, [[]] * 99, [b""] * 99, [[[0] * 99]], [{"": ""}] * 99])
+def test_values_of_the_largest_size_are_accepted(value, monkeypatch):
+    monkeypatch.setattr(export_file, "VALUE_BYTES_MAX", len(encode_value(value)))
+    text = format_file({"a": value, "b": value}, ascii_only=True)
+    assert parse_file(text.encode()) == dict.fromkeys("ab", encode_value(value))

@@ -80,6 +80,19 @@ def test_an_export_restores_every_type_and_only_settings(group):
     assert repr(stored(group)) == repr(values)
 
 
+def test_a_nested_file_does_not_prune_every_setting(group):
+    old = {"s/t/a": 1, "s.a": 1}
+    nested = {"s": {"t": {"a": 2}}}
+    load(group, old)
+    for flags in ["s/"], ["s/t/"], ["s."], ["s/", "--dry-run"]:
+        assert "'s' is a nested object" in load(group, nested, "--prune", *flags, code=2).stderr
+    assert stored(group, "s") == old
+    for values, prefix in (nested, "s/u/"), ({"s": {}}, "s/"), ({"s": [1]}, "s/"), ({"s/t": {"a": 2}}, "s/"):
+        assert "nested" not in load(group, values, "--prune", prefix, "--dry-run").stderr
+    assert "'s' is a nested object" in load(group, nested, "--prune", "s").stderr
+    assert stored(group, "s") == nested
+
+
 def test_differences(group):
     old = {"s/gone": "x", "s/same": 1, "s/type": 1}
     new = {"s/new": None, "s/same": 1, "s/type": True}

@@ -94,6 +94,18 @@ document.addEventListener("input", ({target}) => {
   render();
 });
 
+document.addEventListener("keydown", event => {
+  const {target} = event;
+  // Enter also confirms the text of an input method. Safari reports that only through the key code.
+  const isComposing = event.isComposing || event.keyCode === 229;
+  if (event.key !== "Enter" || event.shiftKey || isComposing || !target.matches("#settings textarea")) return;
+  const line = target.closest("tr");
+  const row = editor.drafts.get(line.dataset.key)?.row ?? storedSetting(line.dataset.key);
+  if (row.text.includes("\n") || target.value.includes("\n")) return;
+  event.preventDefault();
+  line.querySelector("[value=save]")?.click();
+});
+
 document.addEventListener("click", ({target}) => {
   if (!target.matches("#settings td button")) return;
   const {key} = target.closest("tr").dataset;

@@ -6,6 +6,7 @@ Values and revisions travel as strings, because JavaScript rounds large integers
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -14,7 +15,6 @@ from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._features.calls.caller import Caller
 from coord._features.settings.json_values import read_value, to_json, type_name
 from coord._features.settings.store import OWN_PREFIX, Setting, is_setting, read_settings, write_settings
-from coord._platform.strings import printable_lines
 from coord.errors import Conflict
 
 #: A read or a write waits this many seconds for the group.
@@ -23,6 +23,19 @@ _ROWS_MAX = 1000
 #: The number of characters that the page gets for one value, and for all values.
 _TEXT_LENGTH_MAX = 100_000
 _TOTAL_LENGTH_MAX = 2_000_000
+#: Characters that a text field drops or hides, or that reorder its text. `str.isprintable` would also reject ordinary
+#: text: no-break spaces, the joiners inside emoji, and emoji that are newer than this Python.
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u200b\u2028-\u202e\u2066-\u2069\ufeff]")
+_EXPECTED: dict[type, str] = {
+    type(None): "null",
+    bool: "true or false",
+    int: "a whole number, such as 1000",
+    float: "a number, such as 0.25",
+    str: 'text in double quotes, such as "a\\r\\n"',
+    bytes: 'base64 in the form {"$bytes": "AP8="}',
+    list: 'a JSON list, such as ["a", 1]',
+    dict: 'a JSON object, such as {"a": 1}',
+}
 
 
 class Edit(NamedTuple):
@@ -81,15 +94,23 @@ def apply_edit(caller: Caller, edit: Edit) -> None:
         encoded = encode_value(_parse_like(old, edit.text))
     except (ValueError, OverflowError) as error:
         raise ValueError(
-            f"The text is not a valid {type_name(old)}: {str(error).removesuffix('.')}. Nothing was changed. "
-            "Correct the text, or change the type with `coord put`."
+            f"The text is not a valid {type_name(old)}{_detail(error)}. Nothing was changed. "
+            f"Enter {'other text' if _is_plain(old) else _EXPECTED[type(old)]}, or change the type with `coord put`."
         ) from None
     write_settings(caller, [Setting(edit.key, encoded, record.revision)], _SECONDS)
 
 
+def _detail(error: Exception) -> str:
+    """Return the part of `error` that helps the user. The parser's messages, such as "Extra data", do not."""
+    if not isinstance(error, json.JSONDecodeError):
+        return f": {str(error).removesuffix('.')}"
+    is_container = error.doc.lstrip().startswith(("[", "{"))
+    return f" (see line {error.lineno}, column {error.colno})" if is_container else ""
+
+
 def _is_plain(value: Value) -> bool:
     """Return whether `value` is a string that a text field shows and preserves. Browsers drop carriage returns."""
-    return isinstance(value, str) and printable_lines(value) == value
+    return isinstance(value, str) and not _CONTROL.search(value)
 
 
 def _parse_like(old: Value, text: str) -> Any:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import os
 
 import pytest
+from selenium.webdriver import Keys
 
 import coord
 from coord.contrib import dashboard
@@ -73,6 +74,22 @@ def test_edits_keep_types_and_text(page, here):
     assert not page.texts("#settings img")
     page.resize(360)
     assert not page.overflow()
+
+
+def test_enter_saves_a_one_line_value(page, here):
+    text = "5\u00a0€ 👩\u200d💻"
+    here.config["flags/price"] = text
+    page.until(lambda: page.texts(row("price")))
+    field = page.find(f"{row('price')} textarea")
+    field.send_keys(Keys.ENTER)
+    assert field.get_property("value") == text
+    field.send_keys("!", Keys.ENTER)
+    until(lambda: page.text(f"{row('price')} .result") == "Saved.", "the result")
+    assert here.config["flags/price"] == text + "!"
+
+    field.send_keys(Keys.SHIFT, Keys.ENTER, Keys.NULL, "a", Keys.ENTER, "b")
+    assert press(page, "price", "save") == "Saved."
+    assert here.config["flags/price"] == text + "!\na\nb"
 
 
 def test_a_concurrent_edit_is_reported_and_typed_text_stays(page, here):

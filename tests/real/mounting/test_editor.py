@@ -20,6 +20,8 @@ EDITS = [
     (0.5, "2", 2.0),
     ("a", "5\n", "5\n"),
     ("a\r\n", r'"b\r\n"', "b\r\n"),
+    ("5\u00a0€\u202f!", "6\u00a0€", "6\u00a0€"),
+    ("👩\u200d💻 \U0001fae9", "b", "b"),
     (b"", '{"$bytes": "/w=="}', b"\xff"),
     ({}, '{"z": 1.0, "a": "hunter2"}', {"z": 1.0, "a": "hunter2"}),
     (True, "1", None),
@@ -48,6 +50,16 @@ def test_an_edit_keeps_the_type_and_is_logged_without_values(here, caplog):
         assert repr(here.config["s/k"]) == repr(old if new is None else new)
     assert "'ada' asked to change setting 's/k': saved" in caplog.text
     assert "hunter2" not in caplog.text
+
+
+def test_an_error_names_the_expected_type(here):
+    viewer = Viewer.of(here, settings="s/")
+    for old, text, message in [
+        (1, "1,000", "valid int. Nothing was changed. Enter a whole number"),
+        (0.5, "half", "valid float. Nothing was changed. Enter a number"),
+        ([], "[\n'a']", "valid list (see line 2, column 1). Nothing was changed. Enter a JSON list"),
+    ]:
+        assert message in viewer.edit("s/k", text, here.config.put("s/k", old)).text
 
 
 @pytest.mark.parametrize("deployment", ["client", *STORES])

@@ -37,5 +37,6 @@ TEMPLATES = [
         },
     }
 ]
+USE_TZ = True  # the default since Django 5.0
 STATIC_URL = "static/"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}

@@ -9,9 +9,10 @@ from typing import Any
 from weakref import ref
 
 from asgiref.sync import sync_to_async
-from django.db import connections, transaction
+from django.db import transaction
 
 from coord._platform.logs import blocking_logger
+from coord.contrib.django._connections import thread_connections
 
 _logger = blocking_logger("coord.django")
 
@@ -57,7 +58,7 @@ class AtomicCheck:
             await sync_to_async(self._check_this_thread)(label)
 
     def _check_this_thread(self, label: str) -> None:
-        for connection in connections.all(initialized_only=True):
+        for connection in thread_connections():
             if connection.in_atomic_block and not _is_test_case_block(connection.alias):
                 with suppress(IndexError):
                     self._claim.pop()

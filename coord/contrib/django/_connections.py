@@ -6,14 +6,17 @@ from collections.abc import Iterator, MutableMapping
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache
+from functools import cache, partial
+from typing import Any
 
+import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coord._platform.logs import blocking_logger
+from coord._platform.logs import Log, blocking_logger, clean_up
 
+_log = Log("coord.host")
 _logger = blocking_logger("coord.host")
 
 #: The pools of the parent process. Their finalizers must not run here.
@@ -22,12 +25,15 @@ _inherited: list[object] = []
 
 @contextmanager
 def closing_connections(work: object) -> Iterator[None]:
-    """Surround one run, hook or shard function, in a thread or a task."""
+    """Surround one run, hook or shard function, in a thread or a task.
+
+    A failed cleanup is only logged. An exception would fail the work, which would then be repeated.
+    """
     try:
         with _own_orm_thread():
             yield
     finally:
-        _close()
+        clean_up(_log, _close)
 
 
 @contextmanager
@@ -48,15 +54,20 @@ def _own_orm_thread() -> Iterator[None]:
     try:
         yield
     finally:
-        current.reset(token)
+        clean_up(_log, partial(current.reset, token))
         if isinstance(executor := executors.pop(context, None), Executor):
-            executor.submit(_close)
+            clean_up(_log, partial(executor.submit, clean_up, _log, _close))
             executor.shutdown(wait=False)
+
+
+def thread_connections() -> list[Any]:
+    """Return this thread's connection objects. Before Django 4.1, this creates the missing ones, without connecting."""
+    return list(connections.all(initialized_only=True) if django.VERSION >= (4, 1) else connections.all())
 
 
 def close_pools() -> None:
     """Close this thread's connections and their pools, which the workers of a preloading server would share."""
-    for connection in connections.all(initialized_only=True):
+    for connection in thread_connections():
         if not connection.in_atomic_block:
             if connection.connection is not None:
                 connection.close()
@@ -94,6 +105,6 @@ def _warn_once(message: str) -> None:
 
 
 def _close() -> None:
-    for connection in connections.all(initialized_only=True):
+    for connection in thread_connections():
         if connection.connection is not None:  # on an event loop, `close` raises even if there is nothing to close
-            connection.close()
+            clean_up(_log, connection.close)

@@ -65,6 +65,9 @@ def _login_url() -> Any:
 # `Mount` has its own CSRF check, which also protects projects that lack Django's middleware. An action waits for a job,
 # and must not keep a transaction open meanwhile.
 _view = csrf_exempt(transaction.non_atomic_requests(_dashboard))
+# The view checks the login itself. LoginRequiredMiddleware would redirect to LOGIN_URL even if that page is missing.
+# Django has a decorator that sets this attribute, but only since version 5.1.
+_view.login_required = False
 
 app_name = "coord"
 # The prefix may lack its slash. Only then does Django route "/coord" here, regardless of APPEND_SLASH and later routes.

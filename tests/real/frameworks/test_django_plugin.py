@@ -231,6 +231,43 @@ assert len({id(default) for default, _ in used.values()}) == 3
     project.script(WORK + source)
 
 
+def test_a_failed_cleanup_does_not_fail_the_run(project):
+    source = """
+def fail_to_close():
+    raise OSError("cannot close")
+
+@here.schedule("job", "@yearly", immediately=True)
+def job():
+    connect("job")
+    connections["default"].close = fail_to_close
+
+with here:
+    until(job.last_success)
+assert used["job"][1].connection is None
+"""
+    assert project.script(WORK + source).count("OSError: cannot close") == 1
+
+
+def test_the_connection_api_of_django_3_is_enough(project):
+    source = """
+django.VERSION = (3, 2, 0, "final", 0)
+connections.all = lambda: [connections[alias] for alias in connections]
+
+with django.db.transaction.atomic(), here.lock("a"):
+    pass
+job = here.schedule("job", "@yearly", immediately=True)(lambda: connect("job"))
+with here:
+    until(job.last_success)
+    check(1)
+"""
+    assert "released inside an open transaction" in project.script(WORK + source)
+
+
+def test_an_unsupported_django_is_reported(project):
+    project.configure("import django; django.VERSION = (3, 1, 0, 'final', 0)")
+    assert "Upgrade to Django 3.2" in project.script("from coord.contrib.django import *\nget_asgi_application()")
+
+
 def test_an_async_job_under_wsgi_is_reported(project):
     source = """
 import logging

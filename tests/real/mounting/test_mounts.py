@@ -164,6 +164,8 @@ def test_the_django_example(directory, interface):  # noqa: F811
             settings.write(NONCE_ONLY)
         if interface == "wsgi":
             settings.write("APPEND_SLASH = False\n")
+            settings.write('MIDDLEWARE = [*MIDDLEWARE, "django.contrib.auth.middleware.LoginRequiredMiddleware"]\n')
+            urls.write_text(urls.read_text() + "last_run.login_required = False\n")
         else:  # the prefix that earlier releases documented
             urls.write_text(urls.read_text().replace('path("coord",', 'path("coord/",'))
     run("manage.py", "shell", "-c", USERS, directory=directory)

@@ -111,6 +111,10 @@ class LockRequests:
                 waiting.append(request.metric_label)
         return holds, waiting
 
+    def names(self) -> list[str]:
+        """Return the name of the lock that each request holds or awaits."""
+        return [request.name for request in self._all()]
+
     def uses(self, prefix: str) -> bool:
         """Return whether a request holds or awaits a lock whose name starts with `prefix`."""
         return any(request.name.startswith(prefix) for request in self._all())

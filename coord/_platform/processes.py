@@ -130,16 +130,16 @@ def has_exited(process: ProcessIdentity) -> bool:
     return False
 
 
-def poll_exits(processes: Iterable[ProcessIdentity]) -> set[ProcessIdentity]:
+def poll_exits(processes: Iterable[ProcessIdentity], *, is_urgent: bool = True) -> set[ProcessIdentity]:
     """Return the processes that have exited. Finding a zombie or a reused id may take several calls.
 
     Those two need a read of /proc, which releases the GIL several times. Beside a CPU-bound thread, one read for every
-    worker would stall the loop, so each call reads only a random sample.
+    worker would stall the loop, so each call reads only a random sample. Without `is_urgent`, it reads one process.
     """
     shuffled = list(processes)
     random.Random(clock()).shuffle(shuffled)
     exited = set()
-    deadline = clock() + _READING_SECONDS
+    deadline = clock() + (_READING_SECONDS if is_urgent else 0.0)
     for index, process in enumerate(shuffled):
         if (index == 0 or clock() < deadline or is_vacant(process.pid)) and has_exited(process):
             exited.add(process)

@@ -88,7 +88,7 @@ class PostgresEngine(EngineBase):
 
     def watch_neighbours(self) -> None:
         """Close the sessions of processes that die on this machine. This reads files, so simulations omit it."""
-        self._composer.neighbours = Neighbours(self.own.instance)
+        self._composer.neighbours = Neighbours(self.own.instance, self.requests.names)
 
     def is_first_on_host(self) -> bool:
         neighbours = self._composer.neighbours

@@ -7,6 +7,7 @@ needs no more rows or fields. A session without such a file expires normally.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
@@ -26,8 +27,9 @@ _log = Log("coord.session")
 
 
 class Neighbours:
-    def __init__(self, instance: int) -> None:
-        """`instance` is the instance number of this process's sessions."""
+    def __init__(self, instance: int, lock_names: Callable[[], list[str]] = list) -> None:
+        """`instance` is the instance number of this process's sessions. `lock_names` lists the locks in use."""
+        self._lock_names = lock_names
         self._instance = instance
         #: By live session: its process, or None if that is not known to be on this machine.
         self._processes: dict[int, ProcessIdentity | None] = {}
@@ -46,7 +48,12 @@ class Neighbours:
             session.id: known[session.id] if session.id in known else self._find(session.instance)
             for session in machine.sessions.values()
         }
-        exited = poll_exits(filter(None, self._processes.values()))
+        # Only /proc shows a process that has died but has not been reaped, and reading it is expensive. All workers
+        # poll, so each one checks the new sessions and those that may block it, and only samples the others.
+        urgent = self._processes.keys() - known.keys()
+        urgent.update(hold.session for name in set(self._lock_names()) for hold in machine.locks.holders(name))
+        exited = poll_exits(filter(None, map(self._processes.get, urgent)))
+        exited |= poll_exits(filter(None, self._processes.values()), is_urgent=False)
         closings = []
         for session in machine.sessions.values():
             if (process := self._processes[session.id]) is None:

@@ -1,14 +1,18 @@
 """The locks of a worker that was killed on this machine pass on without a wait for its session."""
 
+import os
 import subprocess
 import sys
 from contextlib import ExitStack
+from copy import deepcopy
+from unittest.mock import Mock
 
 import pytest
 
 import coord
 from coord._backends.postgres.neighbours import Neighbours
 from coord._features.calls.caller import caller_of
+from coord._platform import processes
 from support.waiting import MAX_WAIT
 
 _HOLDER = """
@@ -54,6 +58,26 @@ def test_a_running_worker_gets_the_lock(hold, connect):
     assert lock.acquire(blocking=False) is None
     kill(holder)
     assert lock.acquire(timeout=MAX_WAIT)
+
+
+def test_a_poll_reads_the_status_of_the_blocking_holder_and_of_one_other_process(hold, connect, monkeypatch):
+    holder = hold()
+    clients = [connect(options=coord.Options(default_timeout=MAX_WAIT)) for _ in range(3)]
+    for client in clients:
+        assert client.lock("x").acquire(blocking=False) is None
+    loop = caller_of(clients[-1]).running_loop()
+    machine = loop.call(lambda: deepcopy(loop.engine.machine), MAX_WAIT)
+    neighbours = Neighbours(0, lambda: ["x"])
+    assert not neighbours.closings(machine, 0)
+    for client in clients:
+        client.stop()  # their own polls must not be counted
+    holder.kill()
+    os.waitid(os.P_PID, holder.pid, os.WEXITED | os.WNOWAIT)  # leaves a zombie
+    monkeypatch.setattr(processes, "_READING_SECONDS", MAX_WAIT)
+    monkeypatch.setattr(processes, "_status", status := Mock(wraps=processes._status))
+    for now in range(1, 21):
+        assert len(neighbours.closings(machine, now)) == 1
+    assert status.call_count == 2 * 20
 
 
 def test_the_first_attempt_after_a_restart_succeeds(hold, connect):

@@ -424,7 +424,7 @@ class Outbox:
             self._in_flight = max(0, self._in_flight - 1)
             self._retry_at = now + self._retry_after
         self._bytes_in_flight = max(0, self._bytes_in_flight - size)
-        if size and self.window is not None:
+        if self.window is not None:
             self.window.acknowledge(size, now)
         if not self._sent:
             self._retry_at = float("inf")

@@ -27,7 +27,7 @@ from coord._client.remote.subscriptions import Subscriptions
 from coord._client.session import OwnSession
 from coord._consensus.machine import commands, fields, replies, sessions
 from coord._consensus.machine.lock_table import LockEvent
-from coord._consensus.raft.send_window import BULK_BYTES, SendWindow
+from coord._consensus.raft.send_window import BULK_BYTES, client_window
 from coord._consensus.wire.client_messages import (
     BYTES,
     DRAIN,
@@ -382,16 +382,19 @@ class Remote(EngineBase):
 
     def on_connected(self) -> None:
         is_remote = self.connection.selector.is_attached_remotely
-        self.outbox.window = SendWindow(self.options.election_timeout[0]) if is_remote else None
+        self.outbox.window = client_window(self.options.election_timeout[0]) if is_remote else None
         self._attach()
 
     def may_move(self, index: int) -> bool:
         has_caught_up = index + _BEHIND_MAX >= self.seen.value
-        return has_caught_up and not self.queries.cannot_move and not self._has_bulk_commands()
+        # Wait only for commands that outrun the link. A busy client always has some unanswered commands.
+        window = self.outbox.window
+        has_backlog = window is not None and window.room(self._unanswered_bytes(), self.now) < 0
+        return has_caught_up and not self.queries.cannot_move and not has_backlog
 
-    def _has_bulk_commands(self) -> bool:
-        """Return whether the unanswered commands are costly to resend. The group would replicate both copies."""
-        return sum(len(proposal.entry) for proposal in self.numbering.unanswered()) >= BULK_BYTES
+    def _unanswered_bytes(self) -> int:
+        """Return the size of the commands that a restart of the outbox resends. The group may replicate both copies."""
+        return sum(len(proposal.entry) for proposal in self.numbering.unanswered())
 
     def on_disconnected(self) -> None:
         self.member_changed()
@@ -480,7 +483,7 @@ class Remote(EngineBase):
 
     def _recover_commands(self) -> None:
         """Handle the case that the member has lost accepted commands, and its report of the loss was dropped."""
-        if self._has_bulk_commands():
+        if self._unanswered_bytes() >= BULK_BYTES:
             # They are more likely to be waiting for a slow link.
             self.connection.send(Submit(*self.outbox.probe()))
         else:

@@ -182,8 +182,9 @@ def _next_batches(core: RaftState, name: str, progress: Progress) -> list[Batch]
         batches = core.log.from_index(progress.next, min(limit, BULK_BYTES))
         return batches if len(batches[0].data) <= BULK_BYTES else []
     window = core.windows[name]
-    batches = core.log.from_index(progress.next, min(limit, window.room(progress.inflight_bytes, core.now)))
-    progress.is_throttled = not window.admits(len(batches[0].data), progress.inflight_bytes, core.now)
+    in_transit = progress.bytes_in_transit()
+    batches = core.log.from_index(progress.next, min(limit, window.room(in_transit, core.now)))
+    progress.is_throttled = not window.admits(len(batches[0].data), in_transit, core.now)
     return batches
 
 
@@ -196,9 +197,9 @@ def on_append_response(core: RaftState, sender: str, message: AppendResponse) ->
     if not message.success:
         _refused(core, leading, sender, progress, message)
     elif _ends_a_batch(core, message.index):
-        in_flight = progress.inflight_bytes
+        in_transit = progress.bytes_in_transit()
         if progress.acked(message.index):
-            core.windows[sender].acknowledge(in_flight - progress.inflight_bytes, core.now)
+            core.windows[sender].acknowledge(in_transit - progress.bytes_in_transit(), core.now)
             if message.index > core.commit:
                 advance_commit(core, leading)
             leadership_transfer.proceed(core)
@@ -221,7 +222,15 @@ def on_heartbeat_response(core: RaftState, sender: str, message: HeartbeatRespon
     elif progress.state == REPLICATE and progress.lost_since(message.round, message.verified):
         progress.become_probe(progress.match + 1)
     elif progress.state == REPLICATE and progress.inflight:
+        _record_received(core, sender, progress, message.verified)
         _request_missing_ack(core, leading, sender, progress, message)
+
+
+def _record_received(core: RaftState, name: str, progress: Progress, index: int) -> None:
+    """Free the window of the appends up to `index`, so that a slow disk is not mistaken for a slow link."""
+    in_transit = progress.bytes_in_transit()
+    progress.received = max(progress.received, index)
+    core.windows[name].acknowledge(in_transit - progress.bytes_in_transit(), core.now)
 
 
 def _request_missing_ack(

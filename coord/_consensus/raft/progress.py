@@ -34,6 +34,7 @@ class Progress:
         "paused",
         "probe_round",
         "probe_sent",
+        "received",
         "round_started_at",
         "round_trip",
         "round_target",
@@ -61,6 +62,8 @@ class Progress:
         #: REPLICATE: (last index, bytes, newest round when it was sent) of each unanswered append, oldest first.
         self.inflight: deque[tuple[int, int, int]] = deque()
         self.inflight_bytes = 0
+        #: REPLICATE: the follower has received the appends up to this index, but may not have synced them.
+        self.received = 0
         #: Whether entries are waiting for room in the follower's `SendWindow`.
         self.is_throttled = False
         #: If the log ends at `deferred_to`, the unsent entries may wait until `deferred_until`. See `defer`.
@@ -94,6 +97,12 @@ class Progress:
         """Return whether the follower has responded to a message that was sent after `since`."""
         # Until the first response, `contact` is only an assumed time.
         return self.acked_round > 0 and self.contact >= since
+
+    def bytes_in_transit(self) -> int:
+        """Return the size of the unanswered appends, except those that only wait for the follower's disk."""
+        if self.received <= self.match:
+            return self.inflight_bytes
+        return sum(size for last, size, _ in self.inflight if last > self.received)
 
     def may_send(self, max_messages: int, max_bytes: int) -> bool:
         if self.state == PROBE:
@@ -166,5 +175,6 @@ class Progress:
 
     def _forget_inflight(self) -> None:
         self.is_throttled = False
+        self.received = 0
         self.inflight.clear()
         self.inflight_bytes = 0

@@ -15,6 +15,8 @@ BULK_BYTES = 8 << 10
 #: member may need it later.
 BATCH_BYTES = 64 << 10
 _WINDOW_MIN = 2 * BULK_BYTES
+#: The default of `election_timeout[0]`, with which a window grows over every supported round trip.
+_DEFAULT_ELECTION_SECONDS = 1.5
 
 
 class SendWindow:
@@ -34,6 +36,8 @@ class SendWindow:
 
     def acknowledge(self, size: int, now: float) -> None:
         """Record that the receiver has confirmed `size` more bytes."""
+        if not size:
+            return  # the next bytes would count as spread over too short a time
         elapsed = (now - self._updated_at) / self._seconds
         if elapsed <= 0:
             self._bytes += size
@@ -49,3 +53,11 @@ class SendWindow:
     def admits(self, size: int, in_flight: int, now: float) -> bool:
         """Return whether to send `size` bytes now. Data that exceeds the window is sent without other bulk data."""
         return in_flight < BULK_BYTES or size <= self.room(in_flight, now)
+
+
+def client_window(election_timeout_min: float) -> SendWindow:
+    """Return a window for either direction of a client's connection.
+
+    A short election timeout shows that the members are close to each other. Their clients may still be far away.
+    """
+    return SendWindow(max(election_timeout_min, _DEFAULT_ELECTION_SECONDS))

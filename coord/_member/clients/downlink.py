@@ -6,7 +6,7 @@ bulk data. See `RECEIPTS` for the messages. The connection is ordered, so a rece
 
 from __future__ import annotations
 
-from coord._consensus.raft.send_window import BULK_BYTES, SendWindow
+from coord._consensus.raft.send_window import BULK_BYTES, client_window
 from coord._consensus.wire.client_messages import RECEIPTS, HolderUpdate
 
 
@@ -16,7 +16,7 @@ class Downlink:
     __slots__ = ("_confirmed", "_requested", "_responses", "_window", "position")
 
     def __init__(self, election_timeout_min: float) -> None:
-        self._window = SendWindow(election_timeout_min)
+        self._window = client_window(election_timeout_min)
         self.position = 0
         #: The positions of the latest request for a receipt, and of the latest receipt.
         self._requested = 0

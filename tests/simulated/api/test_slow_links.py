@@ -102,6 +102,20 @@ def test_a_burst_waits_for_the_link(link, size, writer, slow_hosts):
         assert max(site.network.bytes_sent.values()) < 1.5 * total
 
 
+def test_a_slow_disk_is_not_mistaken_for_a_slow_link():
+    with started() as site:
+        simulation = site.group._runtime.simulation
+        writes = []
+        for _ in range(10):
+            # Each follower completes one sync per second.
+            for name in site.followers:
+                simulation.stall(name, 0.999)
+            for _ in range(20):
+                writes.append(site.group[site.leader].config.put_async("key", bytes(10_000), timeout=4))
+                site.group.run(0.05)
+        assert all(write.result() for write in writes)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("link", [[1, 0.3], [2, 0.3], [4, 0.002]], ids=str)
 @pytest.mark.parametrize("size", [LARGEST, 4_000])

@@ -196,6 +196,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
             "deferred_until",
             "disk_slow",
             "is_throttled",
+            "received",
             "snapshot_index",
             "offered_at",
             "round_started_at",

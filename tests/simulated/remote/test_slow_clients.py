@@ -23,11 +23,11 @@ sizes = pytest.mark.parametrize("size", [65_000, 4_000])
 class Site:
     """Three members, and a client of a follower that holds a lock."""
 
-    def __init__(self):
+    def __init__(self, options):
         self.simulation = Simulation(
             0,
             tuple("abc"),
-            dict.fromkeys("abc", coord.Options()),
+            dict.fromkeys("abc", options),
             conditions=NetworkConditions(delay=0.001),
             hardware=Hardware(sync_time=0.001, snapshot_time=0.005, segment_bytes=1 << 22),
             watcher=DiskWatcher(),
@@ -38,7 +38,7 @@ class Site:
         self.simulation.run_until(bool, 10)
         self.leader = self.simulation.processes["a"].replica.core.leader
         self.member = next(name for name in "abc" if name != self.leader)
-        self.process = ClientProcess(self.simulation, "client", coord.Options(), member=self.member)
+        self.process = ClientProcess(self.simulation, "client", options, member=self.member)
         self.config = self.process.client.start().config
         self.hold = self.process.client.lock("lock").acquire()
 
@@ -64,12 +64,17 @@ class Site:
 
 
 @pytest.fixture
-def site(monkeypatch):
+def options():
+    return coord.Options()
+
+
+@pytest.fixture
+def site(monkeypatch, options):
     # All simulated addresses are ipc addresses.
     monkeypatch.setattr(MemberSelector, "is_attached_remotely", True, raising=False)
     with ExitStack() as stack:
         identify_greenlets_as_threads(stack)
-        site = Site()
+        site = Site(options)
         stack.callback(site.process.unwind)
         yield site
 
@@ -144,3 +149,35 @@ def test_a_client_leaves_a_lagging_member_once(site):
     writer.unwind()
     assert not lost_lock
     assert len(moves) == 2 and connection.member_name == site.member
+
+
+def test_a_client_that_keeps_writing_large_values_returns_to_its_member(site):
+    connection = site.process.replica.connection
+    connection.selector.failback_delays = HostSelector.failback_delays
+    site.network.conditions.delay = 0.02
+
+    def keep_writing():
+        while True:
+            site.config.put("key", bytes(20_000), timeout=600)
+
+    site.process.spawn(keep_writing)
+    site.simulation.kill(site.member)
+    assert site.process.wait(lambda: connection.selector.on_fallback, 30)
+    site.simulation.start(site.member)
+    assert site.process.wait(lambda: connection.member_name == site.member, 30)
+
+
+@pytest.mark.parametrize("options", [coord.Options(heartbeat=0.03, election_timeout=(0.3, 0.6))], ids=["short"])
+def test_a_short_election_timeout_does_not_throttle_a_distant_client(site, monkeypatch):
+    send = site.network.send
+
+    def delay_client(source, target, frame):
+        site.network.conditions.delay = 0.1 if "client" in (source, target) else 0.001
+        send(source, target, frame)
+
+    monkeypatch.setattr(site.network, "send", delay_client)
+    writes = site.write(4_000)
+    assert site.process.wait(lambda: all(write.done() for write in writes), 10)
+    items = []
+    site.process.spawn(lambda: items.extend(site.config.items()))
+    assert site.process.wait(lambda: len(items) == len(writes), 10)

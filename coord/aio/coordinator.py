@@ -371,8 +371,7 @@ class Coordinator:
         `key` is required without `lock_per_key`, and may be a coroutine function.
         `await job.run(...)` returns the `JobRun`.
 
-        Cancelling a call cancels the function, records the run as failed and releases the lock. With
-        `lock_per_key`, the run counts as interrupted instead, so that its first repeat has no delay. When
+        Cancelling a call cancels the function, records the run as failed and releases the lock. When
         `hold.stopping` is set, the function is cancelled and the call raises LockLost.
         """
         return once(

@@ -241,7 +241,6 @@ async def _run(
 async def execute(bridge: Bridge, job: JobSettings, run: JobInvocation, call: Callable[..., Awaitable[Any]]) -> JobRun:
     """Acquire the job's lock and await `call(hold=...)`. The call is skipped if the job's records rule out a run."""
     task = weakref.ref(this_task())
-    run.interruptions += (asyncio.CancelledError,)  # `asyncio.run` turns SIGINT into a cancellation
     run.check_not_inside(task, job.waits, job.timeout)
     try:
         await _admit(bridge, job, run.admission)

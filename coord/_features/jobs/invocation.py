@@ -96,8 +96,6 @@ class JobInvocation:
         #: Returns an update to commit together with the run's success, if that is possible; and whether it was.
         self.with_success: Callable[[], rules.Update | None] | None = None
         self.is_success_extended = False
-        #: The exceptions with which a worker's shutdown interrupts the function.
-        self.interruptions: tuple[type[BaseException], ...] = (KeyboardInterrupt,)
         #: Whether a timer performs the run.
         self.is_in_background = False
         self._caller, self._pid = caller, os.getpid()
@@ -259,7 +257,7 @@ class JobInvocation:
                 self.holds.release()
 
     def _end_with(self, error: BaseException) -> None:
-        if self._period.has_own_lock and isinstance(error, self.interruptions):
+        if self._period.has_own_lock and isinstance(error, KeyboardInterrupt):
             # A queue delivers the task again. Leave the record as a kill would, so that the first repeat has no delay.
             _log.info("Job %s was interrupted in attempt %d for key %r.", self._shown_name, self._attempt, self.key)
         else:

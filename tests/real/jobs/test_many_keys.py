@@ -99,7 +99,7 @@ def test_the_command_cancels_only_the_selected_run(here, tmp_path):
         charge(key="order-1")
 
 
-def test_a_key_whose_task_was_cancelled_can_be_repeated_immediately(tmp_path):
+def test_a_key_whose_task_was_cancelled_keeps_its_retry_delay(tmp_path):
     async def main():
         async with coord.aio.open(data_dir=tmp_path, registry=None, options=STEADY, mode="thread") as here:
             started = asyncio.Event()
@@ -115,4 +115,4 @@ def test_a_key_whose_task_was_cancelled_can_be_repeated_immediately(tmp_path):
             await asyncio.wait([task])
             return await charge.run(0, key="1")
 
-    assert asyncio.run(main()).outcome == "ran"
+    assert asyncio.run(main()).outcome == "resting"

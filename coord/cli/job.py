@@ -156,7 +156,7 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
     job = find_job(store, args.name)
     operations.refuse_set(job, "run")
     if args.due is None:
-        _refuse_ambiguous_run(args.name, job)
+        _warn_of_future_run(store, args.name, job)
     if job.state == PAUSED:
         store.warn(f"Job {shown_job(args.name)} is paused. This command does not resume it.")
     key, attempt = trigger(store, args.name, _operator(), args.due, args.again, args.timeout)
@@ -169,17 +169,17 @@ def _run(store: JobStore, args: argparse.Namespace) -> int:
     return OK if attempt.state == DONE else FAILED
 
 
-def _refuse_ambiguous_run(name: str, job: JobStatus) -> None:
-    """Keep an operator who wants to repeat a failed run from using up the item's future run instead."""
+def _warn_of_future_run(store: JobStore, name: str, job: JobStatus) -> None:
+    """Warn if the command starts an item's future run, although the operator may want to repeat its failed run."""
     run = job.summary
     if job.item is None or not is_single_run(job) or job.item.next <= job.as_of or run is None:
         return
     upcoming = period_key(job.item.next)
     if run.failures and run.key not in ("", upcoming):
-        raise CommandError(
-            f"{job_output.title(name)} was not run, because it has both a failed run and a future one. To repeat the "
-            f"failed run, use `{run_command(name, run.key)}`. To start the future run now, pass --due={upcoming}.",
-            FAILED,
+        store.warn(
+            f"This command starts the future run of {job_output.title(name)}, for {upcoming}, instead of its failed "
+            f"run. `{run_command(name, run.key)}` repeats the failed run while the item exists. A successful single "
+            "run deletes the item, unless the function sets another time."
         )
 
 

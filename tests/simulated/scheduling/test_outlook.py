@@ -9,7 +9,6 @@ import shlex
 import pytest
 
 import coord
-from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
@@ -95,18 +94,27 @@ def test_a_run_that_has_set_its_next_time_can_be_repeated(site, command, caplog,
     assert not item_keys(site)
 
 
-def test_a_future_run_does_not_replace_a_failed_one_by_surprise(site, command):
+def test_due_can_select_the_future_run_instead_of_the_failed_one(site, command):
     items = declare(site, lambda run: len(site.runs) > 1 or fail(run))
     items.set("a", moment(NOON))
     site.group.run(2)
     items.set("a", moment(NOON + DAY))
-    with pytest.raises(CommandError, match="both a failed run and a future one"):
-        command("coord job run set --item a")
     with pytest.raises(coord.ConfigurationError, match="not a due time"):
         items.trigger("a", due=moment(NOON - 1))
     command(f"coord job run set --item a --due {period_key(NOON + DAY)}")
     assert dues(site) == [0, DAY]
     assert not problems(site)
+
+
+def test_without_due_the_future_run_starts_and_a_warning_names_the_failed_one(site, command, caplog):
+    items = declare(site, lambda run: items.set("a", moment(NOON + 2 * DAY)) if len(site.runs) > 1 else fail(run))
+    items.set("a", moment(NOON))
+    site.group.run(2)
+    items.set("a", moment(NOON + DAY))
+    command("coord job run set --item a")
+    assert dues(site) == [0, DAY]
+    command(remedy(logged(caplog).partition("starts the future run")[2]))
+    assert dues(site) == [0, DAY, 0]
 
 
 @pytest.mark.parametrize("item", ["a", "-it's a/b"])

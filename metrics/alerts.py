@@ -57,6 +57,11 @@ _SNAPSHOT_ENTRIES = per_node("coord_raft_snapshot_threshold_entries")
 _JOB_FAILURES = per_job(
     "last_over_time(coord_job_consecutive_failures[5m])", "last_over_time(coord_job_last_success_timestamp_seconds[5m])"
 )
+#: Where this series exists, it replaces the consecutive failures, which one successful key resets.
+_FAILING_KEYS = (
+    "max by (group, name) "
+    "(last_over_time(coord_job_failing_keys[5m]) unless on (group, node) coord_raft_has_leader == 0)"
+)
 #: For groups in which all nodes run older releases, which count failures without the job's name.
 _UNNAMED_JOB_FAILURES = per_group(
     'increase(coord_jobs_total{result="failed"}[1h]) unless on (group) last_over_time(coord_job_runs_total[1h])'
@@ -91,6 +96,7 @@ _COVERED_IF = {
     "refused": _LEADERLESS,  # a clone of a healthy member
     # work that overruns its stop_timeout without an exception
     "failing": f"max_over_time(coord_job_consecutive_failures[10m]) > 0 "
+    "or max_over_time(coord_job_failing_keys[10m]) > 0 "
     f"or {increase('coord_hook_errors_total', '1h')} > 0",
 }
 _COVERED_NOW = " or ".join(
@@ -134,7 +140,7 @@ ALERTS = (
         "CoordJobsFail",
         WARNING,
         "5m",
-        f"{_JOB_FAILURES} >= 2 or {_UNNAMED_JOB_FAILURES} > 3",
+        f"({_FAILING_KEYS} or {_JOB_FAILURES}) >= 2 or {_UNNAMED_JOB_FAILURES} > 3",
         "{{ if $labels.name }}Job {{ $labels.name }}{{ else }}A job{{ end }} of group {{ $labels.group }} "
         "keeps failing.",
         "Run `coord job show NAME` to see the tracebacks. If the job is no longer in use, run `coord job remove NAME`.",

@@ -253,6 +253,20 @@ class PerNameTotals:
         for subject, (last_success, failures) in shown:
             yield "coord_job_last_success_timestamp_seconds", subject, last_success
             yield "coord_job_consecutive_failures", subject, failures
+        for subject, failing in self._failing_keys(jobs, table).items():
+            yield "coord_job_failing_keys", subject, failing
+
+    def _failing_keys(self, jobs: Sequence[JobSummary], table: Table) -> dict[Subject, int]:
+        counts: dict[Subject, int] = {}
+        for job in jobs:
+            if job.keys is None:
+                continue
+            label = self._label(job.name)
+            subject = JOB, label if (JOB, label) in table else names.OTHER
+            # The alert prefers this series, so a 0 under a shared label would hide the failures of ordinary jobs.
+            if job.keys.failing or subject == (JOB, job.name):
+                counts[subject] = max(counts.get(subject, 0), job.keys.failing)
+        return counts
 
     def _job_histories(self, jobs: Sequence[JobSummary]) -> dict[Subject, _History]:
         """Return the last success and the failure count for each label, in the order of `jobs`.

@@ -265,6 +265,9 @@ FAMILIES: dict[str, Family] = {
         JOB, "gauge", "Time of the job's last successful run on any node, or 0 if it has never succeeded."
     ),
     "coord_job_consecutive_failures": _named(JOB, "gauge", "Failed or interrupted runs since the job's last success."),
+    "coord_job_failing_keys": _named(
+        JOB, "gauge", "Number of failed keys while a job with lock_per_key counts as failing, and otherwise 0."
+    ),
     "coord_job_paused_seconds": _named(JOB, "gauge", "Seconds since the job was paused. Only paused jobs have it."),
     "coord_schedule_overdue_seconds": _named(
         JOB, "gauge", "Seconds by which the scheduled run is overdue. The first attempt has a grace time of one period."

@@ -28,7 +28,7 @@ from coord._platform.logs import Log
 from coord._platform.threads import Dispatcher
 from coord._records.job_pause import Pause, active_pauses, expired_pause_path, pause_path, read_pause
 from coord._records.job_state import StoredRun, read_run
-from coord._records.job_summary import DONE, record_path
+from coord._records.job_summary import DONE, JobSummary, record_path
 from coord._records.names import ELECTION, election_lock, has_item, job_lock
 from coord._records.schedule_summary import StoredSchedule, read_schedule, summarize_schedules
 from coord._records.set_summary import Overview
@@ -141,8 +141,10 @@ class ClientReader(WorkerReader):
         #: By config key, each schedule as it was before its pending run, and when to read the result of that run.
         self._awaited: dict[str, tuple[StoredSchedule, float]] = {}
         self._pauses: dict[str, Pause] = {}
-        #: For each job that is listed: its last reading, without the items, and when to read it again.
-        self._listings: dict[str, Overview] = {}
+        #: The last listing of each set, without the items, and of each job whose keys are identifiers.
+        self._sets: dict[str, Overview] = {}
+        self._keyed: dict[str, JobSummary] = {}
+        #: When to list each of those again.
         self._list_at: dict[str, float] = {}
         self._loaded: set[str] = set()
         self._reload_at = 0.0
@@ -190,27 +192,34 @@ class ClientReader(WorkerReader):
         declared = set(SETS.get(caller))
         declared.update(name for name, lock_per_key in JOB_NAMES.get(caller).copy().items() if lock_per_key)
         declared.update(name for name, run in self._jobs.items() if run.has_identifier)  # the name may be a function
-        for name in {*self._listings, *self._list_at} - declared:
-            self._listings.pop(name, None)
+        for name in {*self._sets, *self._keyed, *self._list_at} - declared:
+            self._sets.pop(name, None)
+            self._keyed.pop(name, None)
             self._list_at.pop(name, None)
         for name in sorted(declared):
             if now >= self._list_at.setdefault(name, now + _LISTING_SECONDS):
                 self._list_at[name] = math.inf
-                self._in_background(partial(self._list, CoordinatorStore(caller), name))
+                self._in_background(partial(self._list, CoordinatorStore(caller), name, name in SETS.get(caller)))
 
-    def _list(self, store: CoordinatorStore, name: str) -> None:
+    def _list(self, store: CoordinatorStore, name: str, is_set: bool) -> None:
         seconds = _RELOAD_SECONDS
         try:
             self._load(store, name)
             runs = runs_of(store, name)
             overview = overview_of(store, name, runs)
-            self._listings[name] = overview._replace(sets={})
+            if is_set:
+                self._sets[name] = overview._replace(sets={})
+            elif keyed := next((job for job in overview.jobs if job.keys), None):
+                self._keyed[name] = keyed
+            else:
+                self._keyed.pop(name, None)
             self.counters.changed()
             items = sum(len(one.items) for one in overview.sets.values())
             keys = len(runs[name].records) if name in runs else 0
             seconds = _LISTING_SECONDS + _LISTING_SECONDS_PER_ITEM * (items + keys)
-            seconds *= max(1, len(self._listings) / _LISTINGS_MAX)
+            seconds *= max(1, len(self._list_at) / _LISTINGS_MAX)
         except (CoordError, ValueError) as error:
+            self._keyed.pop(name, None)  # the alert cannot detect that a count is outdated
             _log.info("Cannot list job %r for the metrics: %s", name, error)
         finally:
             self._list_at[name] = self._loop.clock() + seconds
@@ -223,12 +232,14 @@ class ClientReader(WorkerReader):
         self._executor.run(load)
 
     def read(self) -> MetricsReading:
-        # The alert trusts the node with the latest success, so one key's record would hide the failures of the others.
-        runs = [run for run in list(self._jobs.values())[::-1] if not run.has_identifier]
-        jobs = [run.summary for run in runs if run.summary.name not in self._listings]
+        by_name = {run.summary.name: run.summary for run in list(self._jobs.values())[::-1]}
+        for name, listed in self._keyed.copy().items():
+            # A listing may be minutes older than the record of this client's last call.
+            by_name[name] = by_name.get(name, listed)._replace(keys=listed.keys)
+        jobs = list(by_name.values())
         now, pauses = self._loop.wall_clock(), list(self._pauses.values())
         schedules = summarize_schedules(list(self._schedules.values()), jobs, now, pauses)
-        for overview in list(self._listings.values()):
+        for overview in list(self._sets.values()):
             jobs += overview.jobs
             schedules += overview.schedules
         return super().read()._replace(jobs=jobs, schedules=schedules, paused=_paused(pauses, now))

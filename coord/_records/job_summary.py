@@ -33,6 +33,8 @@ class KeyCounts(NamedTuple):
     #: The keys that failed or were interrupted, and are not done.
     failed: int
     total: int
+    #: The number of failed keys if they make the job count as failing, and otherwise 0.
+    failing: int
     #: The key that failed most recently, and the first line of its error.
     last_key: str
     last_error: str
@@ -52,7 +54,6 @@ class JobSummary(NamedTuple):
     #: When the last successful run ended; 0.0 if none is known.
     last_success: float
     #: Runs that failed or were interrupted since then. A run in progress does not count.
-    #: With `keys`: the number of failed keys if they make the job count as failing, and otherwise 0.
     failures: int
     #: The period key of the last run.
     key: str

@@ -48,7 +48,7 @@ def latest_results(results: Iterable[KeyResult]) -> list[KeyResult]:
 def with_key_counts(
     job: JobSummary, latest: Sequence[KeyResult], is_interrupted: Callable[[StoredRun], bool], now: float
 ) -> JobSummary:
-    """Return `job` with the `keys` and `failures` that follow from its `latest_results`."""
+    """Return `job` with the `keys` that follow from its `latest_results`."""
 
     def is_first_attempt(run: StoredRun) -> bool:
         return run.summary.state == RUNNING and run.summary.tries == 1 and not is_interrupted(run)
@@ -61,5 +61,6 @@ def with_key_counts(
     in_a_row = len(list(takewhile(attrgetter("unfinished"), ended)))
     failures = max(in_a_row, failed if failed >= _SHARE_MIN * len(recent) else 0)
     last = next((one.unfinished.summary for one in ended if one.unfinished), None)
-    counts = KeyCounts(failed, len(recent), last.key if last else "", first_line(last.error) if last else "")
-    return job._replace(keys=counts, failures=failures if failures >= _FAILED_MIN else 0)
+    failing = failures if failures >= _FAILED_MIN else 0
+    counts = KeyCounts(failed, len(recent), failing, last.key if last else "", first_line(last.error) if last else "")
+    return job._replace(keys=counts)

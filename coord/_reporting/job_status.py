@@ -106,8 +106,8 @@ def _state(job: JobStatus, now: float) -> str:
     if job.set is not None:
         states = (state for state in ("failing", "overdue", RUNNING, "waiting") if job.set.counts[state])
         return next(states, "scheduled" if job.set.items else "idle")
-    if job.summary is not None and job.keys is not None:
-        return "failing" if job.summary.failures else RUNNING if last == RUNNING else "idle"
+    if job.keys is not None:
+        return "failing" if job.keys.failing else RUNNING if last == RUNNING else "idle"
     if last in (RUNNING, FAILED, INTERRUPTED):
         return RUNNING if last == RUNNING else "failing"
     if job.schedule is None:

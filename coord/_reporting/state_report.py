@@ -90,7 +90,9 @@ def state_report(copy: IndexedState, counters: Counters) -> dict[str, Any]:
     machine = copy.machine
     overview = copy.schedule_index.overview(job_summaries(copy, time.time()), time.time())
     # Failing jobs and overdue schedules come first, so that they are never left out in favour of healthy ones.
-    jobs = sorted(overview.jobs, key=lambda job: (not job.failures, job.state != RUNNING))
+    jobs = sorted(
+        overview.jobs, key=lambda job: (not (job.failures or (job.keys and job.keys.failing)), job.state != RUNNING)
+    )
     schedules = sorted(overview.schedules, key=lambda schedule: -schedule.overdue)
     # The page marks a schedule as paused only if its pause is listed.
     listed = {one.name for one in schedules[:ROWS_MAX]}

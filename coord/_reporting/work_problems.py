@@ -129,7 +129,7 @@ def _of_job(name: str, job: JobStatus, backend: BackendName) -> Problem | None:
     if job.set is not None and job.set.troubled and state != "unserved":
         return _of_set(job, job.set, backend)
     if run is not None and run.keys is not None:
-        return _of_keys(subject, run.keys, run.failures)
+        return _of_keys(subject, run.keys)
     # A job still counts as failing during its retry.
     if run is not None and (state == "failing" or (state == RUNNING and run.failures)):
         count = f"The last {run.failures} attempts failed" if run.failures > 1 else "The last attempt failed"
@@ -161,13 +161,13 @@ def _of_set(job: JobStatus, summary: SetSummary, backend: BackendName) -> Proble
     return Problem(worst.state, Subject("job", summary.name), text, remedy)
 
 
-def _of_keys(subject: Subject, keys: KeyCounts, failures: int) -> Problem | None:
-    if not failures and not keys.failed:
+def _of_keys(subject: Subject, keys: KeyCounts) -> Problem | None:
+    if not keys.failing and not keys.failed:
         return None
-    text = f"The last {failures} keys failed" if failures > keys.failed else f"Keys: {keys}"
+    text = f"The last {keys.failing} keys failed" if keys.failing > keys.failed else f"Keys: {keys}"
     text += f", most recently {keys.last_key!r}" + (f": {keys.last_error}" if keys.last_error else ".")
     remedy = "`coord once ls` lists the keys. To repeat one, call the job with that key."
-    if failures:
+    if keys.failing:
         return Problem("failing", subject, text, remedy)
     return Problem("failed keys", subject, text, remedy, NOTICE)
 

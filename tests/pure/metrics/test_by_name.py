@@ -4,7 +4,7 @@ import pytest
 
 import coord
 from coord._client.counters import Counters
-from coord._records.job_summary import JobSummary
+from coord._records.job_summary import JobSummary, KeyCounts
 from coord.metrics import by_name, names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import JOB, LOCK, Sample
@@ -161,3 +161,12 @@ def test_many_jobs_are_combined_once_and_those_beyond_the_cap_count_as_other(nod
     assert found["coord_job_consecutive_failures", "j99"] == 99
     assert found["coord_job_consecutive_failures", "other"] == 499
     assert found["coord_job_last_success_timestamp_seconds", "other"] == 900
+
+
+@pytest.mark.parametrize(("failing", "shared"), [(0, None), (3, 3)])
+def test_healthy_keys_do_not_hide_other_jobs_with_the_same_label(monkeypatch, failing, shared):
+    keys = KeyCounts(failing, 4, failing, "", "")
+    jobs = [JobSummary(name, 1000.0, 0, "k", "done", 1, "a", 1000.0, None, "", keys) for name in ("own", "shop/1")]
+    found = Node(monkeypatch, ["shop/*"]).scrape(jobs=jobs)
+    assert found["coord_job_failing_keys", "own"] == failing
+    assert found.get(("coord_job_failing_keys", "shop/*")) == shared

@@ -56,6 +56,7 @@ def _application(node):
         of("coord_job_runs_total", node, name="report", result="failed"): steady(0),
         of("coord_job_last_success_timestamp_seconds", node, name="report"): steady(100),
         of("coord_job_consecutive_failures", node, name="report"): steady(0),
+        of("coord_job_failing_keys", node, name="report"): None,  # only a job with lock_per_key has it
         of("coord_job_paused_seconds", node, name="report"): steady(3600),
         of("coord_schedule_overdue_seconds", node, name="report"): steady(0),
         of("coord_schedule_next_due_timestamp_seconds", node, name="report"): steady(9000),

@@ -158,6 +158,18 @@ SCENARIOS = {
     ),
     "few writes time out": ({of("coord_raft_proposals_total", "b", result="given_up"): rising(4)}, None),
     "job failed once": (problem("failing") | job(steady(1), steady(100)), None),
+    "many keys failed before a success": (
+        problem("failing") | {of("coord_job_failing_keys", "a", name="report"): steady(3)},
+        "CoordJobsFail",
+    ),
+    "two keys failed in a row": (
+        CASES["CoordJobsFail"] | {of("coord_job_failing_keys", "a", name="report"): steady(0)},
+        None,
+    ),
+    "failed keys succeeded, which a partitioned member cannot see": (
+        {of("coord_job_failing_keys", "b", name="report"): steady(3)} | CASES["CoordMemberNoLeader"],
+        "CoordMemberNoLeader",
+    ),
     "job never succeeded": (job(steady(2), steady(0)), "CoordJobsFail"),
     "job crashes the only scraped process": (
         without("coord_job_") | job("3 stale " * 22, "0 stale " * 22, ["a"]),

@@ -14,7 +14,9 @@ from reporting.sites import BACKENDS, ETCD, fail, set_thresholds
 from support.waiting import until
 
 #: The series on which `CoordJobsFail` fires.
-FAILURES = "coord_job_consecutive_failures{name=charge}"
+FAILING = "coord_job_failing_keys{name=charge}"
+CONSECUTIVE = "coord_job_consecutive_failures{name=charge}"
+LAST_SUCCESS = "coord_job_last_success_timestamp_seconds{name=charge}"
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -45,9 +47,19 @@ def test_a_success_does_not_hide_the_failed_keys_of_another_worker(site, monkeyp
     until(lambda: ("failing", "warning", text) in problems(), "the warning")
     until(lambda: rows() == [("failing", {"failed": 3, "total": 4})], "the dashboard's row")
     assert "3 of 4 failed" in site.run("job", "ls").stdout
-    await_values(scrape, {FAILURES: 3})
+    await_values(scrape, {FAILING: 3, CONSECUTIVE: 0})
     in_worker(lambda: None, key="a")
-    await_values(scrape, {FAILURES: 0})
+    await_values(scrape, {FAILING: 0})
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_consecutive_failures_need_neither_a_listing_nor_several_keys(site, monkeypatch):
+    set_thresholds(monkeypatch, _LISTING_SECONDS=86400.0)
+    registry = CollectorRegistry()
+    charge = site.join("web", registry).once("charge", lock_per_key=True)(lambda work: work())
+    with suppress(OSError):
+        charge(fail, key="a")
+    await_values(lambda: Page(generate_latest(registry).decode()), {CONSECUTIVE: 1, LAST_SUCCESS: 0})
 
 
 @pytest.mark.parametrize("backend", [ETCD])

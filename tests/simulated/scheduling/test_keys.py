@@ -216,7 +216,7 @@ def counts(shop):
     job = list_jobs(shop.store)["charge"]
     (indexed,) = job_summaries(shop.group._replica("a"), shop.now)
     assert (indexed.keys, indexed.failures) == (job.keys, job.summary.failures)
-    return job.state, job.keys.failed, job.keys.total, indexed.failures
+    return job.state, job.keys.failed, job.keys.total, indexed.keys.failing
 
 
 def play(shop, results):
@@ -238,7 +238,7 @@ def test_a_job_is_failing_only_if_several_keys_and_a_large_share_have_failed(sho
     play(shop, results)
     assert counts(shop) == expected
     (later,) = job_summaries(shop.group._replica("a"), shop.now + 3600)
-    assert (later.keys.failed, later.failures) == (0, an_hour_later)
+    assert (later.keys.failed, later.keys.failing) == (0, an_hour_later)
 
 
 def test_a_key_counts_as_failed_until_its_retry_succeeds(shop):

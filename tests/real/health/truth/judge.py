@@ -89,7 +89,9 @@ def _blame(group, truths, host, tool, answer):
 
 
 def _usage(group, truths, host, tool, answer):
-    if answer.code == 2 and host not in group.damaged:
+    # A read-only database is a ConfigurationError in every release, so its exit code must stay.
+    names_read_only_store = group.store_refuses_writes and "is read-only" in answer.text
+    if answer.code == 2 and host not in group.damaged and not names_read_only_store:
         yield "exits with a usage error, but the command and the host's settings are valid"
 
 

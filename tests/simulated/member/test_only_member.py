@@ -60,6 +60,8 @@ def test_the_loop_wakes_only_for_its_periodic_tasks(monkeypatch):
     loop._engine = SimpleNamespace(
         idle_until=100.0, iterate=lambda *inputs: 100.0, counters=Counters(), failure=None, in_flight=0
     )
+    loop._engine.numbering = SimpleNamespace(given_up=0)
+    loop._engine.own = SimpleNamespace(is_valid=True)
     checks = []
     loop.periodic_tasks.append(lambda: checks.append(now))
     for _ in range(3):

@@ -11,6 +11,7 @@ import sys
 from support.checkout import IMPORT_ROOTS, ROOT
 
 COMMANDS = {
+    "full": "all tests, including the slow ones, in parts of at most 30 minutes",
     "repeat": "the real tests that you changed, several times under CPU load",
     "conformance": "the public API on every entry point, with a matrix of the results",
     "macos": "tests without the facilities that macOS lacks",
@@ -47,6 +48,7 @@ _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile",
 #: Commands whose module has another name.
 _MODULES = {
     **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
+    "full": "support.full_suite",
     "repeat": "support.repeat",
     "new-seeds": "support.new_seeds",
     "macos": "support.other_systems.macos",

@@ -17,9 +17,8 @@ from hypothesis import HealthCheck, settings
 
 from coord._platform import logs
 from coord.transports.zeromq import ZeroMQTransport
-from support import depth, durations, leaks, logged_errors, skips, windows
+from support import depth, durations, leaks, logged_errors, parallelism, skips, windows
 from support.checkout import TESTS
-from support.parallelism import pytest_xdist_auto_num_workers, pytest_xdist_make_scheduler  # noqa: F401  # hooks
 from support.sample_sizes import EXAMPLES, USUAL_EXAMPLES, examples
 from support.waiting import MAX_WAIT
 
@@ -41,6 +40,7 @@ settings.load_profile("coord")
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.register(depth)
+    pluginmanager.register(parallelism)
     parser.addoption("--rewrite", action="store_true", help="rewrite the golden files; review the diff afterwards")
 
 

@@ -1,9 +1,10 @@
-"""Hooks for conftest.py that distribute the tests among the workers of pytest-xdist."""
+"""Distributes the tests among the workers of pytest-xdist, and with `--share` among several runs."""
 
 from __future__ import annotations
 
 import os
 import re
+import zlib
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ from support.checkout import ROOT, TESTS
 #: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
 _INDEPENDENT = (
     "tests/real/campaigns/test_default_stores.py",
+    "tests/real/health/truth/",
+    "tests/real/monitoring/test_backend_alerts.py",
     "tests/real/promises/",
     "tests/real/serving/test_servers.py",
     "tests/real/upgrade/test_rollback.py",
@@ -25,6 +28,30 @@ _INDEPENDENT = (
 #: The tests of the conformance suite share one group for each entry point, so they stay together by entry point.
 _CONFORMANCE = "tests/real/conformance/"
 _ENTRY_POINT = re.compile(r"[\[-]on=((?:aio-)?\w+)")
+
+
+def _scope_of(nodeid: str) -> str:
+    """Return a name that is equal for tests that should run in the same process."""
+    if nodeid.startswith(_CONFORMANCE) and (entry_point := _ENTRY_POINT.search(nodeid)):
+        return _CONFORMANCE + entry_point[1]
+    return nodeid if nodeid.startswith(_INDEPENDENT) else nodeid.partition("::")[0]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--share", metavar="K/N", help="divide the tests into N shares, and run only share K (1 to N)")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not (share := config.getoption("share")):
+        return
+    number, count = map(int, share.split("/"))
+
+    def is_selected(item: pytest.Item) -> bool:
+        # With a hash, a test keeps its share when a fix adds other tests between two runs.
+        return zlib.crc32(_scope_of(item.nodeid).encode()) % count == number - 1
+
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -45,9 +72,7 @@ def pytest_xdist_make_scheduler(config, log):
 
     class Scheduling(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            if nodeid.startswith(_CONFORMANCE) and (entry_point := _ENTRY_POINT.search(nodeid)):
-                return _CONFORMANCE + entry_point[1]
-            return nodeid if nodeid.startswith(_INDEPENDENT) else nodeid.partition("::")[0]
+            return _scope_of(nodeid)
 
     config.option.loadscopereorder = False
     return Scheduling(config, log)

@@ -38,7 +38,7 @@ SECTIONS = [
     (
         "Jobs",
         "`Coordinator.schedule` runs a function on a [schedule](../guides/schedules.md). `Coordinator.once` is for\n"
-        "[jobs](../guides/jobs.md) that have their own trigger. With both, the decorated function is a `Job`.",
+        "[jobs](../guides/once.md) that have their own trigger. With both, the decorated function is a `Job`.",
         "Coordinator.schedule Coordinator.schedule_set Coordinator.once Coordinator.unschedule "
         "Job JobRun ScheduleSet ScheduleItem",
     ),

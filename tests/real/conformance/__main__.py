@@ -42,7 +42,7 @@ def _cell(counts: Counter) -> str:
 def main() -> int:
     matrix = Matrix()
     status = pytest.main([str(Path(__file__).parent), "-q", "-m", "", *sys.argv[1:]], plugins=[matrix])
-    print("\nTests that passed. Nu: tests that raised Unsupported, as entry-points.md documents. -: not applicable.\n")
+    print("\nTests that passed. Nu: tests that raised Unsupported, as backends.md documents. -: not applicable.\n")
     print("\n".join(matrix.lines()))
     return status
 

@@ -1,4 +1,4 @@
-"""Runs each test of this directory on every entry point of docs/reference/entry-points.md.
+"""Runs each test of this directory on every entry point of docs/reference/backends.md.
 
 The default run uses one entry point from each row of `_KINDS`. The other combinations are marked `slow`.
 

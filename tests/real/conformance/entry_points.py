@@ -1,4 +1,4 @@
-"""The entry points, and the table of unsupported features. Both are read from docs/reference/entry-points.md."""
+"""The entry points, and the table of unsupported features. Both are read from docs/reference/backends.md."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from support.checkout import ROOT
 
-PAGE = ROOT / "docs" / "reference" / "entry-points.md"
+PAGE = ROOT / "docs" / "reference" / "backends.md"
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""gunicorn on the three machines of docs/operations/deploy.md, with access to each worker."""
+"""gunicorn on the three machines of docs/operations/fixed-machines.md, with access to each worker."""
 
 from __future__ import annotations
 

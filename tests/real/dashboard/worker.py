@@ -1,4 +1,4 @@
-"""A gunicorn configuration that lets a test direct each worker of the application in docs/operations/deploy.md.
+"""A gunicorn configuration that lets a test direct each worker of the application in docs/operations/fixed-machines.md.
 
 gunicorn gives a request to any worker, so each worker also takes commands on a Unix socket named after its process id.
 """

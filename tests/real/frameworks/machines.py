@@ -16,7 +16,7 @@ from frameworks.server import Server, environment
 from support.pages import blocks, read, run_shell
 from support.ports import free_addresses
 
-PAGE = read("deploy")
+PAGE = read("fixed-machines")
 (APP,) = blocks(PAGE)
 KEY, *_, SAVE = blocks(PAGE, "sh")
 (UNIT,) = blocks(PAGE, "ini")

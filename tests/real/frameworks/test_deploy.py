@@ -1,4 +1,4 @@
-"""docs/operations/deploy.md: the systemd unit, run as three machines. The tests in `k8s` cover the StatefulSet."""
+"""fixed-machines.md: the systemd unit, run as three machines. The tests in `k8s` cover the StatefulSet."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ POD = DEPLOYMENT["spec"]["template"]["spec"]
 IMAGE = CONTAINER["image"]
 #: The commands that create the key and apply `orders.yaml`.
 DEPLOY_COMMANDS = blocks(read("kubernetes"), "sh")[0]
-STATEFULSET_MANIFEST = blocks(read("deploy"), "yaml")[0]
+STATEFULSET_MANIFEST = blocks(read("fixed-machines"), "yaml")[0]
 STATEFUL_SERVICE, STATEFULSET, STATEFUL_BUDGET = yaml.safe_load_all(STATEFULSET_MANIFEST)
 (STATEFUL_CONTAINER,) = STATEFULSET["spec"]["template"]["spec"]["containers"]
 #: The period of the application's schedule, in seconds.

@@ -1,4 +1,4 @@
-"""From one machine to three: the procedure in docs/operations/deploy.md, and what happens without it."""
+"""From one machine to three: the procedure in docs/operations/fixed-machines.md, and what happens without it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.pages import blocks, read, run_shell, shell_variables
 from support.ports import free_port
 from support.waiting import until
 
-PAGE = read("deploy")
+PAGE = read("fixed-machines")
 SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0]
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
 #: The startup check ends only through answers.

@@ -43,11 +43,11 @@ put db/url postgres://10.0.0.6/orders
 """,
     "config-details": "",
     "elections": "done\nTrue\n",
-    "jobs": "",
+    "once": "",
     "metrics": "",
     "locks": "reports/nightly\nrefunded\n",
     "lock-details": "True\n",
-    "monitoring": "",
+    "health-checks": "",
     "options": "",
     "registers": "worker-1\nworker-1\n1 10\n0 True\n",
     "schedules": "",
@@ -57,7 +57,7 @@ put db/url postgres://10.0.0.6/orders
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
     "daemon": "health/test_daemon_guide.py",
-    "deploy": "frameworks/machines.py",
+    "fixed-machines": "frameworks/machines.py",
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",

@@ -189,7 +189,7 @@ def test_plain_calls_that_skip_failed_keys_warn_once_a_minute_for_each_job(shop,
 
 
 def test_the_task_in_the_guide_handles_each_outcome(shop):
-    guide = (Path(__file__).parents[3] / "docs/guides/jobs.md").read_text(encoding="utf-8")
+    guide = (Path(__file__).parents[3] / "docs/guides/once.md").read_text(encoding="utf-8")
     names = {"ship": shop["b"].once("charge", lock_per_key=True, attempts=1)(lambda key: shop.runs.append(key))}
     exec(re.search(r"(?s)def ship_task.*?\n\n\n", guide)[0], names)
 

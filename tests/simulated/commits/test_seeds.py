@@ -10,6 +10,9 @@ from commits.failover import FailoverSimulation
 from commits.mutants import MUTANTS, first_catch, recorded_seeds, simulate
 from commits.simulation import FAULTS, CommitSimulation, protocol_2
 
+#: Any change to the timing of messages can outdate a mutant's recorded seed, so its test tries this many more.
+FURTHER_SEEDS = 100
+
 
 @pytest.mark.parametrize(
     "seeds", [pytest.param((0, 3), id="two"), pytest.param((1, 2, *range(4, 10)), id="eight", marks=pytest.mark.slow)]
@@ -35,17 +38,26 @@ def test_a_seed_repeats():
     assert CommitSimulation(1, short=True).run() == CommitSimulation(1, short=True).run()
 
 
+def catch_mutant(name, first_seed, further_seeds=FURTHER_SEEDS):
+    """Return a seed that fails with the mutant and passes without it."""
+    seeds = range(first_seed, first_seed + further_seeds + 1)
+    catch = first_catch(name, seeds)
+    assert catch, f"No seed in {seeds} catches this mutant. `python tests commits --mutants --record` tries more."
+    seed, _ = catch
+    simulate(name, seed)
+    return seed
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_mutant_is_caught(name):
-    seed = recorded_seeds().get(name, 0)
-    assert first_catch(name, [seed]), (
-        f"Seed {seed} does not catch this mutant. Any change to the timing of messages can cause that. "
-        "Run `python tests commits --mutants --record` to find new seeds."
-    )
+    catch_mutant(name, recorded_seeds().get(name, 0))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MUTANTS)
-def test_the_seed_of_a_mutant_passes_without_the_mutant(name):
-    simulate(name, recorded_seeds().get(name, 0))
+def test_the_search_continues_after_an_outdated_seed():
+    name = "a commit overrules an abort"
+    outdated = next(seed for seed in range(FURTHER_SEEDS) if not first_catch(name, [seed]))
+    assert catch_mutant(name, outdated) > outdated
+    with pytest.raises(AssertionError, match="No seed"):
+        catch_mutant(name, outdated, further_seeds=0)

@@ -87,9 +87,9 @@ class Survey:
     def run(self) -> None:
         """Start a round if one is due. The driver calls this about once a second, and simulations may leave it out."""
         core = self._replica.core
-        for name in self._processes.keys() - core.membership.members.keys():
+        for name in {*self._processes, *self._first_asked_at} - core.membership.members.keys():
             self._forget_connection(name)
-            del self._processes[name]
+            self._processes.pop(name, None)
             self._restarts.pop(name, None)
         if (cut := self._find_cuts()) != self._cut:
             self._cut = cut

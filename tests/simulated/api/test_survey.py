@@ -7,6 +7,7 @@ from api.surveyed import Surveyed
 from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
 from coord._member.assessments import tolerance_in_election
+from coord._member.survey import Survey
 from coord._reporting.facts import Facts
 from coord._reporting.member_problems import why_no_commit
 from coord._reporting.problem_fields import problem_fields
@@ -131,3 +132,13 @@ def test_the_survey_adds_few_messages_to_an_idle_group(members):
 
         ratio = frames(site.advance) / frames(group.run)
         assert 1 < ratio < 1.1
+
+
+def test_a_removed_member_that_never_answered_is_forgotten(monkeypatch):
+    monkeypatch.setattr(Survey, "on_request", lambda *arguments: None)  # as in 0.6.0
+    with coord.testing.Group(virtual=True) as group:
+        site = Surveyed(group)
+        removed, kept = site.followers
+        group[site.leader].cluster.remove(removed)
+        site.advance(3)
+        assert list(site.replica(site.leader).survey._first_asked_at) == [kept]

@@ -152,9 +152,13 @@ class PerNameTotals:
             totals[key] = before[0] + count, before[1] + seconds
         self._pending = []
 
-    def sample(self, reading: MetricsReading) -> Sample:
-        """Return all metric values of the coordinator. Events are included once `update` has aggregated them."""
-        sample, table = Sample(dict(reading.sample.counters), dict(reading.sample.gauges)), self.table
+    def sample(self, reading: MetricsReading, table: Table | None = None) -> Sample:
+        """Return all metric values of the coordinator. Events are included once `update` has aggregated them.
+
+        table: the name table, if other coordinators may have added names since the last `update`.
+        """
+        sample = Sample(dict(reading.sample.counters), dict(reading.sample.gauges))
+        table = table or self.table
         for (kind, event, id), (count, seconds) in self._totals.copy().items():
             counts, total = _COUNTED[kind, event]
             sample.add_counters({(key[0], id, *key[1:]): count for key in counts})

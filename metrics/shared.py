@@ -26,7 +26,7 @@ from coord._platform.threads import ReentrantEvent, is_awaited, start_thread
 from coord.metrics.by_name import MetricsReader, MetricsReading, PerNameTotals, with_labels
 from coord.metrics.families import Key, Sample
 from coord.metrics.files import MetricsDirectory, MetricsFile, ScrapeMark
-from coord.metrics.names import REFRESH_SECONDS
+from coord.metrics.names import REFRESH_SECONDS, Table
 
 _log = Log("coord.metrics")
 
@@ -99,12 +99,14 @@ class Publisher:
             if not is_awaited() and threading.current_thread() is not self._thread:
                 self._thread.join(_THREAD_SECONDS)
 
-    def current(self, stored: dict[str, Any]) -> dict[str, Any]:
+    def current(self, stored: dict[str, Any], table: Table) -> dict[str, Any]:
         """Return this process's own metrics while it serves a scrape. `stored` is the content of its metrics file.
 
         The gauges are always current. The counters come from the file, unless the file cannot be written.
+
+        table: the scrape's name table. With an older table, the gauges of a new name would be reported as 0.
         """
-        content = {**self._content(self._reader.read()), "at": clock()}
+        content = {**self._content(self._reader.read(), table), "at": clock()}
         if clock() - self._behind_since < _STALE_SECONDS:
             content["counters"] = stored.get("counters", {})
         return content
@@ -148,7 +150,7 @@ class Publisher:
             except BlockingIOError:
                 pause = _DELAY_SECONDS
             finally:
-                self._write(self.file, self._content(reading))
+                self._write(self.file, self._content(reading, self._totals.table))
         except Exception as error:
             if not self._warned and not self._closed:
                 self._warned = True
@@ -184,10 +186,10 @@ class Publisher:
             self._written = compared
         self._behind_since = math.inf
 
-    def _content(self, reading: MetricsReading) -> dict[str, Any]:
-        sample = self._totals.sample(reading)
+    def _content(self, reading: MetricsReading, table: Table) -> dict[str, Any]:
+        sample = self._totals.sample(reading, table)
         inherited = self._inherited
-        if table := self._totals.table:
+        if table:
             ids = {id for id, _ in table.values()}
             inherited = {key: value for key, value in inherited.items() if not _is_evicted(key, ids)}
         sample.add_counters(inherited)
@@ -233,7 +235,9 @@ class SharedSource:
         self._mark: ScrapeMark | None = None
 
     def read(self) -> dict[Key, float]:
-        contents, now = self._contents(), clock()
+        table = self._directory.names()
+        contents = self._contents(table)
+        now = clock()
         total = Sample({}, {("coord_up",): 0})
         members = [one for one in contents if one.get("member") and one["gauges"] and now - one["at"] < _STALE_SECONDS]
         for content in contents:
@@ -241,7 +245,7 @@ class SharedSource:
             if content in members or not (content.get("member") or any(_has_expired(content, one) for one in members)):
                 for key, value in content.get("gauges", {}).items():
                     total.merge_gauge(key, value)
-        return with_labels(total, self._directory.names(), now)
+        return with_labels(total, table, now)
 
     def _mark_scraped(self) -> float:
         """Ask the member for periodic writes, and return the time of the first such request."""
@@ -251,7 +255,7 @@ class SharedSource:
             return self._mark.since
         return clock()
 
-    def _contents(self) -> list[dict[str, Any]]:
+    def _contents(self, table: Table) -> list[dict[str, Any]]:
         """Return the content of each metrics file. The gauges of processes that have exited are omitted."""
         contents, scraped_since = {}, self._mark_scraped()
         for file in self._directory.files():
@@ -263,7 +267,7 @@ class SharedSource:
         for publisher in _publishers.all():
             if publisher.directory.path == self._directory.path and publisher.runs_here():
                 key = str(id(publisher)) if publisher.file is None else publisher.file.path
-                contents[key] = publisher.current(contents.get(key, {}))
+                contents[key] = publisher.current(contents.get(key, {}), table)
         return [content for content in contents.values() if "counters" in content]
 
 

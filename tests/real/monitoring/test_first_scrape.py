@@ -1,10 +1,11 @@
-"""The first scrape of a process covers all job records, however many there are."""
+"""The first scrape is complete: it covers all job records, and the leader of a new election."""
 
 import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
 from support.node_group import STEADY
+from support.waiting import until
 
 
 @pytest.mark.parametrize("start", [coord.Node, coord.open])
@@ -25,3 +26,13 @@ def test_a_new_member_reports_a_failing_job(start, tmp_path, monkeypatch):
         here.config["caught up"] = True
         samples = [sample for family in registry.collect() for sample in family.samples]
         assert sum(sample.value for sample in samples if sample.name == "coord_job_consecutive_failures") == 1
+
+
+def test_a_new_election_has_a_leader_as_soon_as_a_worker_leads(tmp_path, monkeypatch):
+    monkeypatch.setattr("coord.metrics.shared._INTERVAL_SECONDS", 3600)  # the member's next periodic write
+    registry = CollectorRegistry()
+    labels = {"group": "coord", "node": "a", "name": "poller"}
+    with coord.open("a", data_dir=tmp_path, options=STEADY, mode="thread", registry=registry) as here:
+        with here.election("poller").lead():
+            until(lambda: registry.get_sample_value("coord_election_is_leader", labels), "the worker leads")
+            assert registry.get_sample_value("coord_election_has_leader", labels) == 1

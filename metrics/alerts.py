@@ -14,6 +14,7 @@ from coord.metrics.families import FAMILIES
 from coord.metrics.promql import (
     NOTICE_KINDS,
     election_has_leader,
+    failing_keys,
     increase,
     per_group,
     per_job,
@@ -58,10 +59,7 @@ _JOB_FAILURES = per_job(
     "last_over_time(coord_job_consecutive_failures[5m])", "last_over_time(coord_job_last_success_timestamp_seconds[5m])"
 )
 #: Where this series exists, it replaces the consecutive failures, which one successful key resets.
-_FAILING_KEYS = (
-    "max by (group, name) "
-    "(last_over_time(coord_job_failing_keys[5m]) unless on (group, node) coord_raft_has_leader == 0)"
-)
+_FAILING_KEYS = failing_keys("last_over_time(coord_job_failing_keys[5m])")
 #: For groups in which all nodes run older releases, which count failures without the job's name.
 _UNNAMED_JOB_FAILURES = per_group(
     'increase(coord_jobs_total{result="failed"}[1h]) unless on (group) last_over_time(coord_job_runs_total[1h])'

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from coord.metrics.promql import (
     NOTICE_KINDS,
     election_has_leader,
+    failing_keys,
     increase,
     per_group,
     per_job,
@@ -139,6 +140,7 @@ _JOBS = Panel(
             per_job(f"coord_job_consecutive_failures{{{_NAME}}}", _LAST_SUCCESS),
             _RED_FROM_ONE,
         ),
+        PanelQuery("Failing keys", failing_keys(f"coord_job_failing_keys{{{_NAME}}}"), _RED_FROM_ONE),
         PanelQuery("Paused for", f"max by (group, name) (coord_job_paused_seconds{{{_NAME}}})", _SECONDS),
         PanelQuery("Running", _current("coord_job_running")),
         PanelQuery("Succeeded", _total("coord_job_runs_total", result="succeeded")),
@@ -148,8 +150,8 @@ _JOBS = Panel(
     kind="table",
     width=15,
     sort_by="Consecutive failures",
-    description="'Last success' and 'Consecutive failures' apply to the whole group. 'Succeeded', 'Failed' and 'Mean "
-    "duration' cover the runs that ended on the selected nodes in the time range.",
+    description="'Last success', 'Consecutive failures' and 'Failing keys' apply to the whole group. 'Succeeded', "
+    "'Failed' and 'Mean duration' cover the runs that ended on the selected nodes in the time range.",
 )
 _OVERDUE = per_schedule("coord_schedule_overdue_seconds", f"{{{_NAME}}}")
 _SCHEDULES = Panel(

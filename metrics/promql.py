@@ -71,6 +71,11 @@ def replicated(gauge: str) -> str:
     return f"{gauge} and on (group, node) coord_raft_has_leader == 1"
 
 
+def failing_keys(gauge: str) -> str:
+    """Return a query for each job's failing keys. It ignores nodes without a leader, whose count is outdated."""
+    return f"max by (group, name) ({gauge} unless on (group, node) coord_raft_has_leader == 0)"
+
+
 def election_has_leader(selector: str = "") -> str:
     """Return a query that is 1 for elections with a leader and 0 otherwise. `selector` is a label filter in braces.
 

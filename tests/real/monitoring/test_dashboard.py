@@ -172,12 +172,14 @@ def test_jobs_table(tmp_path):
         of("coord_job_running", "c", name="report"): steady(1),
         of("coord_job_last_success_timestamp_seconds", "a", name="report"): steady(1200),
         of("coord_job_consecutive_failures", "a", name="report"): steady(2),
+        of("coord_job_failing_keys", "a", name="report"): steady(5),
         # The client has not seen the last success.
         of("coord_job_consecutive_failures", "client", name="report"): steady(9),
     }
     row = {
         "Last success": 1_200_000,
         "Consecutive failures": 2,
+        "Failing keys": 5,
         "Running": 1,
         "Succeeded": 1,
         "Failed": 2,

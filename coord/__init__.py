@@ -1,15 +1,17 @@
-"""Locks, leader election and a replicated config map for Python processes, with no separate server to operate.
+"""Leader election, locks and a replicated config map for Python processes, with Prometheus metrics and no server.
 
     import coord
 
-    with coord.open(data_dir="data") as here:  # all processes that open this directory coordinate
-        with here.lock("migrations"):
+    with coord.from_env(data_dir="data") as here:  # all processes that use this directory coordinate
+        @here.on_leader  # called in the process that is elected
+        def lead(leadership):
+            print("this process is the leader")
+
+        @here.locked("migrations")  # one process at a time
+        def migrate():
             here.config["schema"] = 2
 
-        @here.schedule("report", "0 2 * * *")  # runs in only one of the processes
-        def report():
-            print("schema", here.config["schema"])
-
+        migrate()
         here.wait(1)  # omit the timeout to run until the process is stopped
 
 See `help(coord.Coordinator)` for all features, `coord.from_env` for deployments, and `coord.aio` for asyncio.

@@ -28,10 +28,10 @@ html_show_sphinx = False
 def _keep_links_inside(app: Sphinx, page: str, source: list[str]) -> None:
     """Replace links to files outside `docs/` with their text, because those files are not part of the site.
 
-    Links to examples stay, and become downloads.
+    Links to the files of examples stay, and become downloads.
     """
     outside = re.escape("../" * (page.count("/") + 1))
-    source[0] = re.sub(rf"\[([^\]\n]+)\]\({outside}(?!examples/)[^)\s]+\)", r"\1", source[0])
+    source[0] = re.sub(rf"\[([^\]\n]+)\]\({outside}(?!examples/(?!README))[^)\s]+\)", r"\1", source[0])
 
 
 def setup(app: Sphinx) -> None:

@@ -6,9 +6,10 @@
 from __future__ import annotations
 
 import generate_api
+import generate_monitoring
 
 #: The function `pages` of each module returns the text of its pages by their paths.
-GENERATORS = (generate_api,)
+GENERATORS = (generate_api, generate_monitoring)
 
 if __name__ == "__main__":
     for generator in GENERATORS:

@@ -39,6 +39,13 @@ class Alert(NamedTuple):
     summary: str
     #: What to do.
     advice: str
+    #: For the manual: the thresholds and exceptions that the summary omits.
+    details: str = ""
+
+    @property
+    def needs_raft_leader(self) -> bool:
+        """Whether the alert is suppressed while the group has no Raft leader."""
+        return self.expression.endswith(_UNAVAILABLE)
 
 
 def _p99(histogram: str) -> str:
@@ -122,6 +129,8 @@ ALERTS = (
         f"max by (group, kind) (last_over_time({_OTHER_PROBLEMS}[2m])) > 0 unless on (group, kind) ({_COVERED_NOW})",
         f"{_GROUP} has a problem of the kind '{{{{ $labels.kind }}}}'.",
         "Run `coord status` on the group's hosts, or check their logs, to see the problem and its remedy.",
+        details="Notices and problems with their own alerts are excluded. So is the kind `failing` while a job is "
+        "failing, and for an hour after an exception in a hook. The alert never fires on etcd.",
     ),
     Alert(
         "CoordLabelOverwritten",
@@ -142,6 +151,8 @@ ALERTS = (
         "{{ if $labels.name }}Job {{ $labels.name }}{{ else }}A job{{ end }} of group {{ $labels.group }} "
         "keeps failing.",
         "Run `coord job show NAME` to see the tracebacks. If the job is no longer in use, run `coord job remove NAME`.",
+        details="Its last 2 or more runs failed or were interrupted. If a node reports `coord_job_failing_keys`, that "
+        "count is used instead.",
     ),
     Alert(
         "CoordScheduleOverdue",
@@ -153,6 +164,7 @@ ALERTS = (
         f"Schedule {_NAME} is overdue by {{{{ $value | humanizeDuration }}}}.",
         "Run `coord job show NAME` to see the last run and the workers. If the run hangs, use `coord job cancel`. If "
         "the schedule was removed from the code, use `coord job remove`.",
+        details="A run that was due more than 9 minutes ago has failed or has not started.",
     ),
     Alert(
         "CoordWorkUnserved",
@@ -164,6 +176,7 @@ ALERTS = (
         f"{_GROUP} has schedules, elections or shards that no process serves.",
         "The logs name the work, and the reason why each process does not serve it. Add the plugin for your framework, "
         "call start() in the processes that should run the work, or set COORD_SERVE=1 for them.",
+        details="The alert cannot fire until a process has used its coordinator.",
     ),
     Alert(
         "CoordJobPaused",
@@ -172,6 +185,7 @@ ALERTS = (
         "max by (group, name) (coord_job_paused_seconds unless on (group, node) coord_raft_has_leader == 0) > 86400",
         f"Job {_NAME} has been paused for {{{{ $value | humanizeDuration }}}}.",
         "Run `coord job show NAME` to see who paused the job and why, and `coord job resume NAME` to resume it.",
+        details="The threshold is one day.",
     ),
     Alert(
         "CoordElectionNoLeader",
@@ -180,6 +194,7 @@ ALERTS = (
         f"{election_has_leader()} == 0 unless on (group) {_UNAVAILABLE}",
         f"Election {_NAME} has no leader.",
         "Check that the election's candidates are running and can reach the group. Then check their logs.",
+        details="If you stop all candidates on purpose, the alert fires for an hour.",
     ),
     Alert(
         "CoordShardsUnowned",
@@ -199,6 +214,8 @@ ALERTS = (
         f"unless {_OLDEST_HOLD} <= 10 * {_MEAN_HOLD} unless on (group) {_UNAVAILABLE}",
         f"Lock {_NAME} has been held for {{{{ $value | humanizeDuration }}}}, and other callers are waiting.",
         "Run `coord lock ls` to find the holder. If the holder is hanging, restart its process or end its session.",
+        details="The hold exceeds 5 minutes and 10 times the lock's mean, and a caller waited in the last 2 minutes. "
+        "For a permanent holder with standbys, use an election.",
     ),
     Alert(
         "CoordLocksLost",
@@ -210,6 +227,8 @@ ALERTS = (
         f"{_NODE} lost a lock or an election leadership before releasing it.",
         "Two holders may have worked at the same time, unless they use fencing tokens. The node's log gives the "
         "reason for the loss.",
+        details="The alert lasts 10 minutes. Earlier events appear to be new at a node's first scrape, or its first "
+        "in over an hour.",
     ),
     Alert(
         "CoordHookErrors",
@@ -222,6 +241,8 @@ ALERTS = (
         "{{ if $labels.name }}a hook of election {{ $labels.name }}"
         "{{ else }}an election callback or a shard function{{ end }}.",
         "Check the node's log for the traceback.",
+        details="Shard functions count too. The alert lasts 10 minutes. Earlier events appear to be new at a node's "
+        "first scrape, or its first in over an hour.",
     ),
     Alert(
         "CoordWritesGivenUp",
@@ -240,6 +261,7 @@ ALERTS = (
         f"{_GROUP} has an unfinished transaction, which is still holding its rows, keys and locks.",
         "Run `coord txn ls` to see which database the transaction is waiting for. Then start a worker that registers "
         "that database.",
+        details="The threshold is one minute.",
     ),
     Alert(
         "CoordNoLeader",
@@ -259,6 +281,7 @@ ALERTS = (
         f"{_GROUP} has stopped reporting metrics, so its work may have stopped without any other alert.",
         "Check that the application is running, that its workers can connect to the group, and that Prometheus can "
         "scrape them. If the group was removed on purpose, silence this alert for 6 hours.",
+        details="A node reported in the last 6 hours. Silence this alert for a group that scales to zero.",
     ),
     Alert(
         "CoordMemberNoLeader",
@@ -267,6 +290,7 @@ ALERTS = (
         f"{_LEADERLESS} and on (group) coord_raft_has_leader == 1",
         f"{_NODE} has no Raft leader or cannot use the database, although other nodes work.",
         "Check the node's log for rejected connections. With Raft, check that the other members can reach it.",
+        details="The spare hosts of an elastic group are excluded.",
     ),
     Alert(
         "CoordTwoLeaders",
@@ -292,6 +316,7 @@ ALERTS = (
         "max by (group) (coord_raft_failure_tolerance) < 1 and on (group) max by (group) (coord_raft_quorum_size) > 1",
         f"{_GROUP} will lose its quorum if one more member fails.",
         "Start the members that are down, or replace them with `coord member replace`.",
+        details="An elastic group with two replicas triggers this alert.",
     ),
     Alert(
         "CoordVotersMissing",
@@ -310,6 +335,7 @@ ALERTS = (
         f"{_GROUP} has started with no data. If the group existed before, its config and job records have been lost.",
         "This is expected on the first deployment. Otherwise, write the config again and check whether any jobs ran "
         "twice.",
+        details="The alert applies to elastic groups, and lasts 30 minutes.",
     ),
     Alert(
         "CoordGroupRecovered",
@@ -318,6 +344,7 @@ ALERTS = (
         "time() - max by (group) (coord_elastic_recovered_timestamp_seconds > 0) < seconds(30m)",
         f"{_GROUP} lost its majority and was recovered automatically. Acknowledged writes may be lost.",
         "Check the most recent config changes and job runs. See docs/operations/recovery.md.",
+        details="The alert lasts 30 minutes.",
     ),
     Alert(
         "CoordLeaderFlapping",
@@ -326,6 +353,7 @@ ALERTS = (
         "max by (group) (increase(coord_raft_leader_changes_total[15m])) >= 4",
         f"{_GROUP} changed its Raft leader at least 4 times in 15 minutes.",
         "Check coord_loop_lag_seconds and coord_wal_fsync_seconds for an overloaded process or disk.",
+        details="Several rollouts of an elastic group can trigger this alert.",
     ),
     Alert(
         "CoordLoopStarved",
@@ -335,6 +363,7 @@ ALERTS = (
         f"{_MEMBER} has an event loop lag of more than a quarter of the election timeout.",
         "The application is probably holding the GIL. Run the member in its own process, with mode='process' "
         "or, for from_env, COORD_MODE=process.",
+        details="The alert uses the 99th percentile.",
     ),
     Alert(
         "CoordLoopStalled",
@@ -411,6 +440,7 @@ ALERTS = (
         f"{per_node('coord_raft_log_entries')} > 10 * {_SNAPSHOT_ENTRIES}",
         f"{_MEMBER} is not taking snapshots, so its log and its startup time keep growing.",
         "Check the member's log for snapshot errors.",
+        details="The log has more than 10 times `snapshot_entries` entries.",
     ),
     Alert(
         "CoordVersionSkew",

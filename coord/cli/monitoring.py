@@ -13,7 +13,7 @@ def add_parser(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "monitoring",
         help="print Prometheus alert rules, a scrape configuration, or a Grafana dashboard",
-        description="Print a file for Prometheus or Grafana. See docs/operations/alerts.md for how to install it.",
+        description="Print a file for Prometheus or Grafana. See docs/guides/prometheus.md for how to install it.",
     )
     kinds = parser.add_subparsers(metavar="WHAT", required=True)
     rules = kinds.add_parser("rules", help="print alert rules for rule_files in prometheus.yml")

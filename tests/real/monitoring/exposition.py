@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+import urllib.request
 from collections import Counter
+from http.client import HTTPException
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -55,6 +57,15 @@ class Page(dict):
         self._samples.append(sample)
         if kind != "gauge":
             self.counters[key] = sample.value
+
+
+def fetch(url):
+    """Return the text of a page, or "" while no process serves it."""
+    try:
+        with urllib.request.urlopen(url, timeout=MAX_WAIT) as response:
+            return response.read().decode()
+    except (OSError, HTTPException):
+        return ""
 
 
 def await_values(scrape, expected):

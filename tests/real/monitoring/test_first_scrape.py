@@ -33,6 +33,6 @@ def test_a_new_election_has_a_leader_as_soon_as_a_worker_leads(tmp_path, monkeyp
     registry = CollectorRegistry()
     labels = {"group": "coord", "node": "a", "name": "poller"}
     with coord.open("a", data_dir=tmp_path, options=STEADY, mode="thread", registry=registry) as here:
-        with here.election("poller").lead():
-            until(lambda: registry.get_sample_value("coord_election_is_leader", labels), "the worker leads")
-            assert registry.get_sample_value("coord_election_has_leader", labels) == 1
+        here.election("poller").volunteer()
+        until(lambda: registry.get_sample_value("coord_election_is_leader", labels), "the worker leads")
+        assert registry.get_sample_value("coord_election_has_leader", labels) == 1

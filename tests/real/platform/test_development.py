@@ -94,9 +94,10 @@ def reload_and_stop(server: Console, source: Path) -> None:
 
 
 def test_the_readme_program_survives_a_kill_and_ends_on_ctrl_c(project: Path) -> None:
-    with Console(project, "-c", README) as first:
+    program = README.replace("9464", str(free_port()))
+    with Console(project, "-c", program) as first:
         first.expect("is the leader")
-        with Console(project, "-c", README.replace("here.wait()", "print('attached'); here.wait()")) as second:
+        with Console(project, "-c", program.replace("here.wait()", "print('attached'); here.wait()")) as second:
             second.expect("attached")
             first.process.kill()
             second.expect("(?s)is the leader.*report for")

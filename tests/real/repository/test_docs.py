@@ -61,7 +61,6 @@ ELSEWHERE = {
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
-    "index": "repository/test_readme.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "repository/test_tutorial.py",
 }

@@ -117,6 +117,13 @@ def run_example(name: str, directory: Path) -> str:
     return re.sub(r"node-\d+", "node-PID", done.stdout)
 
 
+def test_the_index_lists_every_example_once() -> None:
+    index = (EXAMPLES / "README.md").read_text(encoding="utf-8")
+    listed = re.findall(r"^\| \[.+?\]\((.+?)\)", index, re.MULTILINE)
+    assert sorted(listed) == sorted({path.relative_to(EXAMPLES).parts[0] for path in EXAMPLES.rglob("*.py")})
+    assert [target for target in re.findall(r"\]\(([^)#]+)", index) if not (EXAMPLES / target).exists()] == []
+
+
 def test_every_example_is_tested() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.py")} == EXPECTED.keys()
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from support.pages import DOCS, PAGES, shell_variables
+import pytest
+
+from support.checkout import TESTS
+from support.pages import DOCS, PAGES, read, shell_variables
 from support.waiting import LONG_WAIT
 
 
@@ -20,3 +24,18 @@ def test_the_generated_pages_are_current(tmp_path: Path) -> None:
     for path in {*generated, *(DOCS / page.relative_to(copy) for page in copy.rglob("*.md"))}:
         current = (copy / path.relative_to(DOCS)).read_text(encoding="utf-8")
         assert path.read_text(encoding="utf-8") == current, "Run `python docs/generate.py` and commit the result."
+
+
+@pytest.mark.parametrize("backend", ["embedded", "etcd", "postgresql"])
+def test_the_metrics_of_each_backend_are_listed(backend: str) -> None:
+    """The tests in `reporting` compare these recordings with real scrapes."""
+    recording = (TESTS / "real/reporting/golden" / f"{backend}.txt").read_text(encoding="utf-8")
+    families = re.findall(r"^(coord_\w+) (\w+) \{", recording, re.MULTILINE)
+    assert families
+    for name, kind in families:
+        assert re.search(rf"^\| `{name}(_total)?` \| {kind} ", read("metric-list"), re.MULTILINE), name
+
+
+def test_the_alerts_have_no_template_syntax() -> None:
+    assert "| Job NAME keeps failing. " in read("alerts")
+    assert "{{" not in read("alerts")

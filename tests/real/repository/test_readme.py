@@ -11,22 +11,29 @@ from pathlib import Path
 import pytest
 
 import coord
+from monitoring.exposition import fetch
 from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
+from support.ports import free_port
 from support.waiting import until
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-PYTHON = blocks(README)
 
 
 def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
     """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
-    (tmp_path / "main.py").write_text(PYTHON[0])
+    readme = README.replace("9464", str(free_port()))
+    (tmp_path / "main.py").write_text(blocks(readme)[0])
+    curl, *shown = blocks(readme, "console")[0].splitlines()
+    url, pattern = re.fullmatch(r"\$ curl -s (\S+) \| grep '(.+)'", curl).groups()
     variables = {**shell_variables(tmp_path), "PYTHONSTARTUP": "", "PYTHONUNBUFFERED": "1"}
     logs = [tmp_path / "saved", tmp_path / "pasted"]
 
     def reports(log: Path) -> list[str]:
-        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 to ops@example\.com\n"
+        line = r"report for \d{4}-\d\d-\d\d \d\d:\d\d:\d[02468]\+00:00 has number "
         return re.findall(line, log.read_text())
+
+    def scrape() -> list[str]:
+        return [line for line in fetch(url).splitlines() if re.search(pattern, line)]
 
     def leads(log: Path) -> bool:
         return "this worker is the leader" in log.read_text()
@@ -57,10 +64,13 @@ def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
                 re.sub(r"(?:>>>|\.\.\.) ", "", log.with_suffix(".err").read_text())
             ).strip()
         assert not leads(logs[1])
+        until(lambda: scrape() == shown, "the metrics that the README shows", interval=0.2)
         first.kill()
         until(lambda: leads(logs[1]), "the second process leads")
         before = len(reports(logs[1]))
         until(lambda: len(reports(logs[1])) > before, "the second process continues")
+        shown[-1] = shown[-1].replace("1.0", "2.0")
+        until(lambda: scrape() == shown, "the second process serves the metrics", interval=0.2)
 
 
 @pytest.mark.parametrize("target", sorted(set(re.findall(r"\]\((?!https?:)([^)#]+)", README))))
@@ -68,10 +78,19 @@ def test_links_resolve(target: str) -> None:
     assert (ROOT / target).is_file()
 
 
-def test_the_front_page_has_the_same_example_and_limits() -> None:
-    assert blocks(read("index")) == PYTHON
-    limits = README.partition("\n## Limits\n")[2].partition("\n## ")[0]
-    assert limits and limits.replace("](docs/", "](") in read("index")
+def test_the_results_are_those_of_the_performance_page() -> None:
+    results = re.findall(r"\| ([\d.,]+)[^|]*\| \w+: ([\d.,]+)", README)
+    rows = [re.findall(r"\d[\d.,]*", line) for line in read("performance").splitlines() if line.startswith("|")]
+    assert results
+    for ours, theirs in results:
+        assert any(ours in row and theirs in row[row.index(ours) + 1 :] for row in rows), (ours, theirs)
+
+
+def test_the_readme_and_the_index_require_the_same_eight_pages() -> None:
+    link = r"guides/([\w-]+)\.md\)"
+    required = re.findall(link, read("index").partition("\n## Required reading\n")[2].partition("\n## ")[0])
+    assert len(required) == 8
+    assert re.findall(link, README.partition("\n## Documentation\n")[2]) == required
 
 
 def test_the_example_applications_are_shown_with_all_their_modules() -> None:
@@ -81,7 +100,7 @@ def test_the_example_applications_are_shown_with_all_their_modules() -> None:
 
 
 def test_the_index_lists_every_page_once() -> None:
-    index = read("index").partition("\n## Core path\n")[2]
+    index = read("index").partition("\n## Required reading\n")[2]
     listed = re.findall(r"\]\(([\w/-]+)\.md\)", index)
     assert sorted(DOCS / f"{name}.md" for name in ["index", *listed]) == sorted(PAGES.values())
     assert re.findall(r"^\w+/[\w-]+$", index, re.MULTILINE) == listed, "the toctrees differ from the lists"

@@ -1,127 +1,213 @@
-"""Follow the tutorial as written: save its files, type its commands into one shell, and kill its workers.
+"""Follow the tutorial and the Prometheus guide as written, with the files of `examples/quickstart`.
 
 Two things differ from a reader's setup: coord is already installed, and the ports are free ones.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
-from support.pages import blocks, read, shell_variables
-from support.ports import free_addresses
-from support.waiting import until
+import coord
+from coord.metrics.alerts import ALERTS
+from monitoring.exposition import fetch
+from monitoring.prometheus import PROGRAM
+from support.pages import ROOT, blocks, read, shell_variables
+from support.ports import free_port
+from support.waiting import LONG_WAIT, until
 
-PAGE = read("tutorial")
-WRITTEN = ("tcp://127.0.0.1:7400", "tcp://127.0.0.1:7401", "tcp://127.0.0.1:7402")
-DONE = "the block is done"
+EXAMPLE = "examples/quickstart"
+TUTORIAL = read("tutorial")
+INSTALL, ACTIVATE, START, LIST_CANDIDATES, PAUSE, RESUME, KILL, START_MACHINE = blocks(TUTORIAL, "sh")
+FIRST_OUTPUT, FLAG_OUTPUT, METRICS_OUTPUT = blocks(TUTORIAL, "text")
+START_PROMETHEUS, COUNT_LEADERS, COUNT_CHANGES, EXPORT_DASHBOARD = blocks(read("prometheus"), "sh")
+PORTS = ("9464", "9095", "7401", "7402", "7403", "9471", "9472", "9473")
+
+#: For conditions that start a process or scrape a page.
+poll = partial(until, interval=0.5)
+
+
+class Terminal:
+    """A shell that runs one block of commands."""
+
+    def __init__(self, block: str, home: Path, variables: dict[str, str]) -> None:
+        with tempfile.NamedTemporaryFile(dir=home, delete=False) as log:
+            self._log = Path(log.name)
+            self.shell = subprocess.Popen(
+                ["bash", "-ec", block], stdout=log, stderr=log, cwd=home, env=variables, start_new_session=True
+            )
+
+    def output(self) -> str:
+        return self._log.read_text()
+
+    def shows(self, lines: str) -> bool:
+        """Return whether the output has these lines, with any numbers."""
+        return all(re.search(re.sub(r"\d+", r"\\d+", line), self.output()) for line in lines.splitlines())
+
+    def invoices(self) -> list[int]:
+        return [int(number) for number in re.findall(r"wrote invoice (\d+)\n", self.output())]
+
+    def close(self) -> None:
+        if self.shell.poll() is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.shell.pid, signal.SIGKILL)
+        self.shell.wait()
+        print(self.output())  # pytest shows this after a failure
 
 
 class Reader:
-    """A shell into which the test types the tutorial's commands."""
+    """A copy of the example, and the terminals that are open in it."""
 
-    def __init__(self, home: Path) -> None:
-        self.workdir = home / "coord-tutorial"
-        (home / ".venv" / "bin").mkdir(parents=True)
-        (home / ".venv" / "bin" / "activate").touch()
-        self._shell = subprocess.Popen(
-            ["bash"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            cwd=home,
-            # Unbuffered, print() writes word by word, and the test could read half a line.
-            env={**shell_variables(home), "HOME": str(home), "PYTHONUNBUFFERED": ""},
-            start_new_session=True,
-        )
+    def __init__(self, home: Path, stack: ExitStack) -> None:
+        self.directory = home / EXAMPLE
+        self._home = home
+        self._stack = stack
+        self._variables = shell_variables(home)
+        self._ports = {written: str(free_port()) for written in PORTS}
+        (home / ".venv/bin").mkdir(parents=True)
+        (home / ".venv/bin/activate").touch()
+        self.directory.mkdir(parents=True)
+        for name in ("worker.py", "prometheus.yml"):
+            (self.directory / name).write_text(self._with_free_ports((ROOT / EXAMPLE / name).read_text()))
 
-    def types(self, block: str) -> str:
-        """What the shell says to it."""
-        assert self._shell.stdin is not None and self._shell.stdout is not None
-        self._shell.stdin.write(f"{block}\necho {DONE}\n")
-        self._shell.stdin.flush()
-        said: list[str] = []
-        for line in self._shell.stdout:
-            if line.strip() == DONE:
-                return "".join(said)
-            print(line, end="")  # pytest shows this after a failure
-            said.append(line)
-        raise AssertionError(f"the shell has ended: {said}")
+    def start(self, block: str) -> Terminal:
+        terminal = Terminal(ACTIVATE + self._with_free_ports(block), self._home, self._variables)
+        self._stack.callback(terminal.close)
+        return terminal
 
-    def sees(self, name: str, lines: int) -> list[list[str]]:
-        """The words of each line of a file, once there are as many lines."""
+    def run(self, block: str) -> str:
+        terminal = self.start(block)
+        assert terminal.shell.wait(LONG_WAIT) == 0, terminal.output()
+        return terminal.output()
 
-        def look() -> list[list[str]]:
-            path = self.workdir / name
-            return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
+    def browse(self, url: str) -> str:
+        return fetch(self._with_free_ports(url))
 
-        until(lambda: len(look()) >= lines, f"{lines} lines in {name}")
-        return look()
+    def query(self, block: str) -> int | None:
+        """Run a `promtool query` command, and return its value, or None if there is no series."""
+        value = re.search(r"=> (\d+) @", self.run(block))
+        return int(value[1]) if value else None
 
-    def leaves(self) -> None:
-        os.killpg(self._shell.pid, signal.SIGKILL)
-        self._shell.communicate()
+    def kill(self, worker: Terminal) -> None:
+        self.run(KILL.replace("4711", re.search(r"worker (\d+)", worker.output())[1]))
+        worker.shell.wait(LONG_WAIT)
+
+    def _with_free_ports(self, text: str) -> str:
+        return re.sub(rf"(?<=[:=])({'|'.join(PORTS)})\b", lambda port: self._ports[port[0]], text)
 
 
 @pytest.fixture
 def reader() -> Iterator[Reader]:
     # Not tmp_path: a data directory with a long path has its sockets elsewhere.
-    with tempfile.TemporaryDirectory(prefix="coord-") as home:
-        somebody = Reader(Path(home))
-        try:
-            yield somebody
-        finally:
-            somebody.leaves()
+    with tempfile.TemporaryDirectory(prefix="coord-") as home, ExitStack() as stack:
+        yield Reader(Path(home), stack)
 
 
-def check_each_sent_once(reports: list[list[str]]) -> None:
-    """Every number is a new one. The one that was killed may leave a number out, and its report to be sent again."""
-    numbers, keys = [int(line[4]) for line in reports], [line[-1] for line in reports]
-    assert numbers == sorted(set(numbers)) and numbers[0] == 1, reports
-    assert len(keys) - len(set(keys)) <= 1, reports
+def await_leader(workers: list[Terminal]) -> Terminal:
+    (leader,) = until(lambda: [worker for worker in workers if worker.shows(FIRST_OUTPUT)], "a worker leads")
+    return leader
 
 
-def test_the_tutorial_works_as_written(reader: Reader) -> None:
-    page = PAGE
-    for written, free in zip(WRITTEN, free_addresses(), strict=False):
-        page = page.replace(written, free)
-    install, workdir, *commands = blocks(page, "sh")
-    assert install.endswith(".venv/bin/pip install .\n")
-    reader.types(workdir)
-    for code in blocks(page):
-        (reader.workdir / code.split()[1]).write_text(code)
-    start, look, list_runs, kill, look_again, end, start_machines, power_off, power_on, end_machines = commands
+def await_invoices(workers: list[Terminal]) -> None:
+    before = {worker: worker.invoices() for worker in workers}
+    until(lambda: all(worker.invoices() != before[worker] for worker in workers), "each worker writes an invoice")
 
-    reader.types(start)
-    reader.sees("reports.txt", 3)
-    shown = reader.types(look)
-    pattern = re.sub(r"[\d:]+", r"[\\d:]+", blocks(page, "text")[0])
-    assert re.search(f"^{pattern}", shown, re.MULTILINE), shown
-    until(lambda: re.search(r"^reports .* succeeded ", reader.types(list_runs), re.MULTILINE), "a run is listed")
-    reader.types(kill)
-    done = len(reader.sees("reports.txt", 1))
-    reader.sees("reports.txt", done + 2)
-    assert reader.types(look_again).count("sends report") == 4
-    reader.types(end)  # waits for the workers
-    check_each_sent_once(reader.sees("reports.txt", 1))
 
-    reader.types(start_machines)
-    reader.sees("machines.txt", 2)
-    reader.types(power_off)
-    done = len(reader.sees("machines.txt", 1))
-    reader.sees("machines.txt", done + 1)
-    # The process ID goes to a file, because the workers' warnings share the shell's output.
-    reader.types(power_on + "echo $! > restarted.txt")
-    restarted = int((reader.workdir / "restarted.txt").read_text())
-    # One worker is preferred for all runs, and it need not be the restarted one.
-    until(lambda: re.search(rf"\b[abc]-{restarted}\b", reader.types("coord job show reports -d a")), "it serves again")
-    reader.types(end_machines)
-    check_each_sent_once(reader.sees("machines.txt", 1))
+def check_invoices_are_unique(workers: list[Terminal]) -> None:
+    numbers = [number for worker in workers for number in worker.invoices()]
+    assert len(set(numbers)) == len(numbers), numbers
+
+
+def check_the_lock_blocks_both_workers(reader: Reader) -> None:
+    count_waiters = re.sub("'.*'", """'coord_named_lock_waiters{name="invoices"}'""", COUNT_LEADERS)
+    with coord.open(data_dir=reader.directory / "shared", registry=None) as here, here.lock("invoices"):
+        last = here.config["invoices/last"]
+        poll(lambda: reader.query(count_waiters) == 2, "both workers wait for the lock")
+        assert here.config["invoices/last"] == last
+
+
+def check_the_rules_are_evaluated(reader: Reader) -> None:
+    def health() -> dict[str, str]:
+        groups = json.loads(reader.browse("http://127.0.0.1:9095/api/v1/rules"))["data"]["groups"]
+        return {rule["name"]: rule["health"] for group in groups for rule in group["rules"]}
+
+    poll(lambda: health() == {alert.name: "ok" for alert in ALERTS}, "Prometheus has evaluated every rule")
+
+
+def check_every_metric_is_listed(page: str) -> None:
+    rows = re.findall(r"^\| `(\w+?)(?:_total)?` \| (\w+) \| (.*?) \| (.+) \|$", read("metric-list"), re.MULTILINE)
+    scraped = {one.name: one for one in text_string_to_metric_families(page) if one.name.startswith("coord_")}
+    assert sorted(row[0] for row in rows) == sorted(scraped)
+    for name, kind, labels, text in rows:
+        assert (kind, text) == (scraped[name].type, scraped[name].documentation)
+        for sample in scraped[name].samples:
+            assert sample.labels.keys() - {"group", "node", "le"} == set(re.findall(r"\w+", labels)), name
+
+
+def test_the_tutorial_installs_coord_and_shows_the_example() -> None:
+    assert INSTALL.endswith(".venv/bin/pip install .\n")
+    _, code = (ROOT / EXAMPLE / "worker.py").read_text().split("\n\n", 1)
+    assert blocks(TUTORIAL) == [code]
+
+
+@pytest.mark.skipif(PROGRAM is None, reason="needs Debian's package prometheus")
+def test_prometheus_sees_a_failover_on_one_machine(reader: Reader) -> None:
+    reader.start(START_PROMETHEUS)
+    # The first worker starts alone, so it has the leadership, the member and the metrics port when it is killed.
+    first = await_leader([reader.start(START)])
+    others = [reader.start(START) for _ in range(2)]
+    workers = [first, *others]
+    await_invoices(workers)
+    assert await_leader(workers) is first
+    poll(lambda: len(set(re.findall(r"\S+-\d+\b", reader.run(LIST_CANDIDATES)))) == 3, "three candidates")
+
+    reader.run(PAUSE)
+    until(lambda: all(worker.shows(FLAG_OUTPUT) for worker in workers), "every worker sees the flag")
+    written = {worker: len(worker.invoices()) for worker in workers}
+    poll(lambda: reader.browse("http://127.0.0.1:9095/-/ready"), "Prometheus is ready")
+    poll(lambda: reader.query(COUNT_CHANGES) == reader.query(COUNT_LEADERS) == 1, "the first leader is scraped")
+
+    reader.kill(first)
+    await_leader(others)
+    poll(lambda: (reader.query(COUNT_CHANGES), reader.query(COUNT_LEADERS)) == (2, 1), "the second leader is scraped")
+    page = poll(lambda: reader.browse("http://127.0.0.1:9464/metrics"), "the metrics page")
+    assert set(METRICS_OUTPUT.splitlines()) <= set(page.splitlines())
+    check_every_metric_is_listed(page)
+
+    # Each worker may have finished the invoice that it had started before the pause.
+    assert all(len(worker.invoices()) <= written[worker] + 1 for worker in workers)
+    reader.run(RESUME)
+    until(lambda: all(worker.shows("flags/paused = False") for worker in others), "the watches survive the failover")
+    await_invoices(others)
+    check_the_lock_blocks_both_workers(reader)
+    check_invoices_are_unique(workers)
+
+    check_the_rules_are_evaluated(reader)
+    reader.run(EXPORT_DASHBOARD)
+    assert json.loads((reader.directory / "coord-dashboard.json").read_text())["panels"]
+
+
+def test_three_machines_survive_the_loss_of_the_leader(reader: Reader) -> None:
+    # The variable is expanded here, so that the ports can be replaced.
+    commands = [START_MACHINE.replace("$n", number) for number in "123"]
+    machines = {reader.start(command): command for command in commands}
+    await_invoices(list(machines))
+    leader = await_leader(list(machines))
+    others = [machine for machine in machines if machine is not leader]
+    reader.kill(leader)
+    await_leader(others)
+    await_invoices(others)
+    restarted = reader.start(machines[leader])
+    await_invoices([restarted])
+    check_invoices_are_unique([*machines, restarted])

@@ -1,0 +1,40 @@
+"""A worker with a leader hook, a locked function, a watched flag and metrics. Run several in the same directory."""
+
+import logging
+import time
+from contextlib import suppress
+
+import coord
+
+logging.basicConfig(format="worker %(process)d %(message)s")
+log = logging.getLogger("worker")
+log.setLevel(logging.INFO)
+
+here = coord.from_env(data_dir="shared", metrics=9464)
+
+
+@here.on_leader
+def lead(leadership):
+    log.info("is the leader")
+    leadership.stopping.wait()  # a real leader works until this event is set
+    log.info("stops leading")
+
+
+@here.locked("invoices")
+def write_invoice():
+    number = here.config.get("invoices/last", 0) + 1
+    time.sleep(0.2)  # without the lock, another worker could now take the same number
+    here.config["invoices/last"] = number
+    log.info("wrote invoice %d", number)
+
+
+def flag_changed(event):
+    log.info("sees %s = %s", event.key, event.value)
+
+
+with suppress(KeyboardInterrupt), here:
+    here.config.watch("flags/", callback=flag_changed)
+    while True:
+        if not here.config.get("flags/paused"):
+            write_invoice()
+        time.sleep(1)

@@ -59,8 +59,12 @@ class Publisher:
     """Writes one coordinator's metrics to a file. It uses a dedicated thread, so that a stalled disk delays neither the
     application nor session renewal. In a worker, the thread sleeps until a metric changes."""
 
-    def __init__(self, path: str, reader: MetricsReader, *, member: bool) -> None:
-        """Start publishing to the data directory `path`. Raises Unavailable if the thread cannot be started."""
+    def __init__(self, path: str, reader: MetricsReader, *, member: bool, has_port: bool = False) -> None:
+        """Start publishing to the data directory `path`. Raises Unavailable if the thread cannot be started.
+
+        has_port: whether the member serves the metrics on a port.
+        """
+        self._has_port = has_port
         self.directory, self._reader, self._member = MetricsDirectory(path), reader, member
         self._totals = PerNameTotals(reader, self.directory)
         self.file: MetricsFile | None = None
@@ -197,9 +201,23 @@ class Publisher:
             "counters": sample.counters,
             "gauges": sample.gauges,
             "member": self._member,
+            "has_port": self._has_port,
             "session": reading.session,
             "sessions": reading.sessions,
         }
+
+
+def member_has_port(path: str) -> bool | None:
+    """Return whether the member of the data directory `path` serves a metrics port.
+
+    Return None if that is unknown, because the member publishes no metrics, or runs 0.6.0 or earlier.
+    """
+    with suppress(OSError):
+        for file in MetricsDirectory(path).files():
+            content = file.read()
+            if content.get("member") and file.has_writer():
+                return content.get("has_port")
+    return None
 
 
 def _steady(numbers: dict[Key, float]) -> dict[Key, float]:

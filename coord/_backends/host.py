@@ -58,7 +58,7 @@ from coord.errors import ConfigurationError, CoordError, IdentityError, Unavaila
 from coord.health import why_not_accepting
 from coord.metrics.export import expose, has_application_metrics, load
 from coord.metrics.files import MetricsDirectory
-from coord.metrics.shared import Publisher, SharedSource
+from coord.metrics.shared import Publisher, SharedSource, member_has_port
 from coord.transports.address import parse_peer
 from coord.transports.base import Transport
 from coord.transports.ipc import is_listening
@@ -85,6 +85,8 @@ _MOVE_SECONDS = 2.0
 _START_SECONDS = 60.0
 #: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
 _LOAD_SECONDS = 15.0
+#: Seconds that a new member gets to publish its metrics. A short script has also ended by then, and needs no warning.
+_PUBLISH_SECONDS = 5.0
 
 
 class HostMember(MemberBackend):
@@ -183,7 +185,7 @@ class HostMember(MemberBackend):
         assert self._data_dir is not None
         # The counters continue those of the previous member, which has counted the log that this one has just replayed.
         loop.engine.counters.entries_applied = loop.engine.counters.sessions_expired = 0
-        publisher = Publisher(self._data_dir, self.reader, member=True)
+        publisher = Publisher(self._data_dir, self.reader, member=True, has_port=self._site is not None)
         try:
             source = SharedSource(self.group, self.name, self._data_dir)
             unexpose = expose(source, self.config.registry, self._site, self.health(), mirror=self._mirrors)
@@ -372,6 +374,7 @@ class Host:
             if member is not None:
                 self._supervise(member)
             elif self._attached:
+                self._check_metrics_port()
                 self._wake.wait()
                 self._wake.clear()
             else:
@@ -382,6 +385,21 @@ class Host:
                 if self.member is None:
                     self._wake.wait(delay)
                     self._wake.clear()
+
+    def _check_metrics_port(self) -> None:
+        """Warn if this process has a metrics port, but the member's process, which would have to serve it, has none."""
+        metrics = self._wanted.config.metrics
+        if metrics is None or self._wake.wait(_PUBLISH_SECONDS):
+            return
+        if member_has_port(self._path) is False:
+            _log.warning(
+                "metrics=%r has no effect, because process %s runs the member for data_dir %s without that setting. "
+                "The port stays closed until that process ends. Use the same metrics= or COORD_METRICS in every "
+                "process that uses the directory.",
+                metrics,
+                _holder(self._path),
+                self._path,
+            )
 
     def _supervise(self, member: HostMember | Helper) -> None:
         """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""

@@ -2,7 +2,10 @@
 
 Times are in seconds, and may be passed as a `timedelta`. Sizes are in bytes. The members of a group should use the same
 settings, and a field's comment states when they must. A process's identity (name, addresses, directory and keys) is
-passed to `Node` instead.
+passed to the entry point instead.
+
+docs/reference/options.md is generated from the comments in `Options`. A plain comment there starts a section. New
+options go last, because a pickle stores the values by position.
 """
 
 # ruff: noqa: RUF009 (`_default` returns immutable values)
@@ -81,7 +84,7 @@ class Options:
     and suggests a valid value.
     """
 
-    # Time.
+    # Timing.
 
     #: Seconds between the leader's heartbeats. Default: 0.15. A lower value sends more messages, but does not detect
     #: failures sooner, because that depends on `election_timeout`.
@@ -120,7 +123,8 @@ class Options:
     #: leads only if it has entries that the others lack, and only until another member has caught up.
     priority: int = 0
 
-    # The replicated state. The leader's values apply, so use the same values on all members.
+    # Replicated state. The leader's limits apply to the whole group. The exceptions are `max_registers`,
+    # `history_revisions` and `history_bytes`, which each member applies itself.
 
     #: The maximum size of an encoded config value, in bytes. Default: 64 KiB. At most 1 MiB.
     max_value_bytes: int = 64 * KIB
@@ -129,13 +133,13 @@ class Options:
     #: The maximum total size of all keys and values, including overhead, in bytes. Default: 64 MiB. At the limit, only
     #: writes that free space are accepted. Every member keeps the state in memory.
     max_state_bytes: int = 64 * MIB
-    #: The maximum number of keys in the config map. Default: 100,000. Job records have a separate quota of this many
-    #: keys and `max_state_bytes`.
+    #: The maximum number of keys in the config map. Default: 100,000. Job records have a separate quota of twice this
+    #: many keys, and twice `max_state_bytes`.
     max_keys: int = 100_000
     #: The maximum number of registers and decisions combined. Default: 100,000. They may use `max_state_bytes` in
     #: addition to the config map.
     max_registers: int = 100_000
-    #: The maximum number of open sessions. Default: 10,000.
+    #: The maximum number of open sessions. Default: 10,000. Only clients are rejected at the limit.
     max_sessions: int = 10_000
     #: The maximum number of granted and waiting requests across all locks and elections. Default: 100,000. At the
     #: limit, only commands that end requests are accepted.
@@ -170,7 +174,7 @@ class Options:
     #: the same value on all members.
     max_frame_bytes: int = 4 * MIB
 
-    # Limits that each member applies to its attached clients.
+    # Clients. Each member applies these limits to its attached clients.
 
     #: The maximum number of clients attached to this member. Default: 900. Further clients are asked to try another
     #: member, and 0 rejects all clients. Each client uses a file descriptor, and most systems allow 1,024 per process.
@@ -208,13 +212,14 @@ class Options:
 
     #: Patterns that group the names of locks, jobs and elections in the metrics, such as "customer/*". Default: none.
     #: `*` matches any text. A name is shown as the first pattern that matches it. Use the same patterns in all
-    #: processes.
+    #: processes. There can be up to 200.
     metric_patterns: tuple[str, ...] = ()
 
-    # New options go last, because a pickle stores the values by position.
+    # Locks.
 
     #: Whether every lock command waits for the disk, even on a single member without a network address. Default: False.
-    #: With it, a power failure delays only the locks that were held, instead of all locks.
+    #: With it, a power failure delays only the locks that were held, instead of all locks. Use the same value in
+    #: all processes, because any of them may run the member.
     sync_locks: bool = False
 
     def __post_init__(self) -> None:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import generate_api
 import generate_monitoring
+import generate_options
 
 #: The function `pages` of each module returns the text of its pages by their paths.
-GENERATORS = (generate_api, generate_monitoring)
+GENERATORS = (generate_api, generate_monitoring, generate_options)
 
 if __name__ == "__main__":
     for generator in GENERATORS:

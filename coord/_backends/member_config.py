@@ -214,7 +214,7 @@ def _check_voters(config: MemberConfig, dns: DnsSeeds | None) -> None:
     if config.leave_on_stop:
         raise ConfigurationError(
             "voters= cannot be combined with leave_on_stop=True. With voters=, a member always leaves the group on a "
-            "clean shutdown. Remove leave_on_stop."
+            "clean shutdown. Remove leave_on_stop or COORD_LEAVE_ON_STOP."
         )
 
 

@@ -73,9 +73,9 @@ class Cluster:
     def add(self, name: str, address: str, *, learner: bool = False, timeout: float | timedelta | None = None) -> None:
         """Add a member that the existing members can reach at `address`. Blocks until the change is committed.
 
-        Start the new member before or after this call. It must be a `coord.Node` with this name, an empty data
-        directory, and `peers` that list the current members and itself. Pass `join=True`, so that two members waiting
-        to be added cannot bootstrap their own group.
+        Start the new member before or after this call. It must have this name, an empty data directory, and `peers`
+        that list the current members and itself. Set COORD_JOIN=1 (`join=True` for `coord.open` and `coord.Node`), so
+        that two members waiting to be added cannot bootstrap their own group.
 
         The new member receives the group's data and becomes a voter once it has caught up. With `learner`, it stays a
         non-voter until `promote` is called. The quorum size does not change until it votes.

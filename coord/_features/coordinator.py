@@ -56,7 +56,7 @@ class Coordinator:
     It provides `config`, `lock()`, `election()`, `session`, `cluster`, `status()` and the recipes.
 
     A forked child has no background thread, so every call there raises `ForkedError`. The exception is a coordinator
-    from `coord.open(on_fork="attach")`.
+    from `coord.from_env` or `coord.open(on_fork="attach")`.
     """
 
     def __init__(self, caller: Caller | None = None) -> None:
@@ -796,7 +796,7 @@ def bounded_timeout(timeout: float | timedelta) -> float:
 def backend_of(coordinator: Coordinator) -> Backend:
     """Return the coordinator's backend. Raises ClosedError for a bare `Coordinator()`, which has none."""
     if coordinator._backend is None:
-        raise ClosedError("This coordinator has no group. Create one with coord.open, coord.connect or coord.Node.")
+        raise ClosedError("This coordinator has no group. Create one with coord.from_env.")
     return coordinator._backend
 
 

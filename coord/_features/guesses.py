@@ -10,7 +10,7 @@ from typing import Any, NoReturn, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)
 
-_OPEN = 'Create one with `here = coord.open(data_dir="data")` or `coord.from_env(...)`'
+_CREATE = 'Create one with `here = coord.from_env(data_dir="data")`'
 #: Names from other libraries, and from the handles of a coordinator.
 _SPELLINGS = {
     name: spelling
@@ -42,8 +42,8 @@ def package_hint(name: str, coordinator: type) -> str:
     if name in ("aio", "contrib", "testing"):
         return f"Add `import coord.{name}`, because `import coord` does not load it."
     if name in ("config", "session") or (not name.startswith("_") and hasattr(coordinator, name)):
-        return f"It belongs to a Coordinator. {_OPEN}, and use `here.{name}`."
-    return f"{_OPEN}, and use {_SPELLINGS[name].format(name)}." if name in _SPELLINGS else ""
+        return f"It belongs to a Coordinator. {_CREATE}, and use `here.{name}`."
+    return f"{_CREATE}, and use {_SPELLINGS[name].format(name)}." if name in _SPELLINGS else ""
 
 
 def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:

@@ -112,7 +112,8 @@ class Refusals:
             core.schedule_election(float("inf"))
             self.reason = (
                 f"refused by {sender.name}, which `coord recover` has moved to a new group {self._group!r}. Move this "
-                "member's data directory away, start it with join=True, and add it with `coord member add`"
+                "member's data directory away, start it with COORD_JOIN=1 (join=True for coord.open and coord.Node), "
+                "and add it with `coord member add`"
             )
         return self._yields
 

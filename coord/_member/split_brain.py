@@ -286,6 +286,7 @@ class SplitBrainDetector:
             f"Member {core.name!r} stopped to prevent split brain. Its group {self._group!r} consists of "
             f"{', '.join(core.membership.members)}, but its {setting} include {others} from another group with the "
             "same name. No data was changed. Choose which group to keep. Then stop the members of the other group, "
-            "move their data directories away, start them with join=True, and add them with `coord member add`. "
-            'See "Two groups of one name" in docs/operations/members.md'
+            "move their data directories away, start them with COORD_JOIN=1 (join=True for coord.open and coord.Node), "
+            "and add them with `coord member add`. "
+            'See "Two groups of one name" in docs/advanced/bootstrapping.md'
         )

@@ -1,9 +1,9 @@
 """`coord.aio`: the asyncio API of `coord`. Calls that may block are coroutines, and can be cancelled.
 
-    async with coord.aio.Node() as node:
-        await node.config.put("k", 1)
-        async with node.lock("only-one") as hold: ...
-        async for event in node.config.watch("db/"): ...
+    async with coord.aio.from_env(data_dir="data") as here:
+        await here.config.put("k", 1)
+        async with here.lock("only-one") as hold: ...
+        async for event in here.config.watch("db/"): ...
 
 Each class wraps its synchronous counterpart, which contains the logic. `bridge` awaits the synchronous code, and
 `callbacks` calls the application's coroutine functions.

@@ -40,7 +40,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
     """
     handle = coordinator.sync if isinstance(coordinator, aio.Coordinator) else coordinator
     if not isinstance(handle, Coordinator):
-        raise TypeError(f"in_memory expects the result of coord.open, coord.connect or coord.Node, not {handle!r}.")
+        raise TypeError(f"in_memory expects a coordinator, such as the result of coord.from_env, not {handle!r}.")
     with ExitStack() as stack:
         address = attach_address(stack.enter_context(tempfile.TemporaryDirectory(prefix="coord-")))
         member = Node("test", bind=address, group=handle.group, options=for_member(handle.options), registry=None)

@@ -321,8 +321,8 @@ class Caller:
     def _forked(self) -> ForkedError:
         return ForkedError(
             f"{self.name!r} was created in process {self.pid} and is used in its forked child {os.getpid()}, which "
-            "has no background thread; nothing was sent. Use coord.open(..., on_fork='attach'), or start a coordinator "
-            "in each child, for example in gunicorn's post_fork hook or Celery's worker_process_init."
+            "has no background thread; nothing was sent. Use coord.from_env, which survives a fork, or start a "
+            "coordinator in each child, for example in gunicorn's post_fork hook or Celery's worker_process_init."
         )
 
     def require(self, feature: Feature) -> None:

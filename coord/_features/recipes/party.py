@@ -136,8 +136,9 @@ class Party:
     If several handles of one coordinator join under the same name, the name is listed once, with the value of the
     latest handle, until all of them have left.
 
-    With `coord.open(on_fork="attach")`, a forked child joins under its own name. If the handle has a `member` name, the
-    child takes that name over when the process that holds it leaves. After a restart, call `join` again.
+    With `coord.from_env` or `coord.open(on_fork="attach")`, a forked child joins under its own name. If the handle has
+    a `member` name, the child takes that name over when the process that holds it leaves. After a restart, call `join`
+    again.
 
     Reads are plain reads (see `ConfigMap`). A dead process stays listed until its session expires, and a partitioned
     member sees no changes.

@@ -63,7 +63,7 @@ class DnsBootstrap(Bootstrap):
         obstacle = self._obstacle()
         if not self._seeds.expect:
             reason = self._seed_list.problem(self._replica.now) or self._not_empty() or "DNS does not list any members"
-            return f"this member is waiting for an existing group because join=True is set: {reason}"
+            return f"this member is waiting for an existing group because COORD_JOIN=1 or join=True is set: {reason}"
         initial_members, _ = self._missing
         if not obstacle and initial_members is not None:
             obstacle = (

@@ -18,7 +18,7 @@ from repository.test_layout import SOURCES, imports, within
 from support.checkout import ROOT
 from support.pages import DOCS, PAGES, functions, read
 
-#: As docs/operations/upgrade.md names them.
+#: As docs/internals/storage.md names them.
 FORMATS = {
     "frames between members and with clients": version.NEWEST,
     "log segments": records.FORMAT_VERSION,
@@ -85,15 +85,17 @@ def test_every_decision_that_a_comment_cites_is_explained() -> None:
     assert cited <= set(re.findall(r"^### (.+)", section("design", "Decisions"), re.MULTILINE))
 
 
+def test_every_page_and_heading_that_the_source_cites_exists() -> None:
+    sources = "".join(path.read_text(encoding="utf-8") for path in SOURCES.values())
+    cited = re.findall(r'(?:"([^"\n]+)" in )?(docs/[\w/-]+\.md)', sources)
+    assert cited
+    for heading, path in cited:
+        assert f"# {heading}" in (ROOT / path).read_text(encoding="utf-8"), (heading, path)
+
+
 def test_the_versions_of_the_formats_are_those_that_are_written() -> None:
-    told = re.findall(r"^\| ([^|]+) \| (\d+) \|", section("upgrade", "Formats"), re.MULTILINE)
+    told = re.findall(r"^\| ([^|]+) \| (\d+) \|", section("storage", "Formats"), re.MULTILINE)
     assert {name: int(number) for name, number in told} == FORMATS
-
-
-def test_the_api_reference_is_current() -> None:
-    pages = runpy.run_path(str(DOCS / "generate_api.py"))["pages"]()
-    stale = [path.name for path, text in pages.items() if path.read_text(encoding="utf-8") != text]
-    assert pages and not stale, "Run `python docs/generate_api.py` and commit the result."
 
 
 def test_the_api_reference_has_every_public_name() -> None:

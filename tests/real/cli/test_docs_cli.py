@@ -1,4 +1,4 @@
-"""Every command has an example in docs/reference/cli.md, and its output and JSON keys match the page."""
+"""Every command has an example in the manual. The output and JSON keys in docs/reference/cli.md are the real ones."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.node import Node
 from support.fork_server import ForkedProcess
-from support.pages import blocks
+from support.pages import PAGES, blocks, read
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -35,7 +35,7 @@ ELSEWHERE = ("coord demo",)
 def page(workdir: Path, start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> str:
     """The page's text, for somebody who has started its members: but for the ports, which are free ones."""
     text = PAGE
-    for port in ("7400", "7401", "7402", "7403"):
+    for port in ("7400", "7401", "7402"):
         text = text.replace(f":{port}", f":{free_port()}")
     script = workdir / "bin" / "coord"
     script.parent.mkdir()
@@ -95,20 +95,14 @@ def test_every_example_prints_the_documented_output(page: str) -> None:
     for command, _ in examples(page):
         if command in ELSEWHERE:
             continue
-        if "session ls" in command:
-            # The page shows one session for each member, and members open their sessions in the background.
-            until(lambda: len(parsed("session", "ls", "-d", "a")) == 3, "each member has a session")
         seen = printed(command)
         assert matches_page(command, seen, page), f"{command}\n{seen}"
-        if command.startswith("coord transfer "):
-            # A reader is not so quick: what the new leader wrote first has come everywhere when he goes on.
-            run("get", "anything", "--linearizable", "-d", "a")
 
 
 def test_every_command_has_an_example() -> None:
     commands = {place.removesuffix(" -") for place, _ in places(build_parser()) if place.endswith(" -")}
     groups = {command.split()[0] for command in commands if " " in command}
-    shown = "".join(blocks(PAGE, "sh") + blocks(PAGE, "console"))
+    shown = "".join(re.findall(r"(?s)```(?:sh|console)\n.*?```", "".join(map(read, PAGES))))
     assert not {name for name in commands - groups if f"coord {name}" not in shown}
 
 

@@ -1,12 +1,12 @@
-"""Runs each test of this directory on every entry point of docs/reference/backends.md.
+"""Runs each test of this directory on every entry point of `entry_points.py`.
 
 The default run uses one entry point from each row of `_KINDS`. The other combinations are marked `slow`.
 
 Markers:
 
 - `smoke`: the default run includes the test on every entry point.
-- `needs("feature")`: where the page lists the feature as unsupported, the test must raise `coord.Unsupported`.
-- `only_on(*names)`, `not_on(*names)`: for a difference that the page states. See `EntryPoint.matches` for the names.
+- `needs("feature")`: where backends.md lists the feature as unsupported, the test must raise `coord.Unsupported`.
+- `only_on(*names)`, `not_on(*names)`: for a difference that the manual states. See `EntryPoint.matches` for the names.
 
 A test with the argument `size` scales its load with `size(count)`. That returns `count` on `single`, and a tenth on the
 other entry points. `connect` and `etcd` also have a slow case with the full load.

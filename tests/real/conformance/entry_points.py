@@ -1,13 +1,10 @@
-"""The entry points, and the table of unsupported features. Both are read from docs/reference/backends.md."""
+"""The entry points, and the features that docs/reference/backends.md lists as unsupported on their backends."""
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 
-from support.checkout import ROOT
-
-PAGE = ROOT / "docs" / "reference" / "backends.md"
+from support.pages import read
 
 
 @dataclass(frozen=True)
@@ -72,7 +69,7 @@ class EntryPoint:
 
 @dataclass(frozen=True)
 class Feature:
-    """A row of the table of unsupported features."""
+    """A feature that some entry points do not support."""
 
     name: str
     entry_points: tuple[str, ...]
@@ -80,24 +77,66 @@ class Feature:
     methods: tuple[str, ...]
 
 
-def table(heading: str) -> list[list[str]]:
-    """Return the rows of the table under `heading`."""
-    section = PAGE.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in section.splitlines() if line[:1] == "|"]
-    assert len(rows) > 2, f"{PAGE.name} has no table under {heading!r}"
-    return rows[2:]
-
-
-def _code(cell: str) -> tuple[str, ...]:
-    return tuple(re.findall(r"`([^`]+)`", cell))
-
-
+_NAMES = (
+    "from_env",  # `coord.from_env(data_dir=...)` on one machine
+    "single",  # `coord.Node()`: a group of one, in memory
+    "node",  # `coord.Node(...)`: a member on a background thread
+    "process",  # `coord.Node(..., mode="process")`: a member in a helper process
+    "open",  # `coord.open(...)`, in the worker that runs the member
+    "worker",  # `coord.open(...)`, in any other worker
+    "helper",  # `coord.open(...)`, with the member in a helper process
+    "fork",  # `coord.open(..., on_fork="attach")` before a fork, used in the child
+    "connect",  # `coord.connect(addresses)`
+    "cache",  # `coord.connect(addresses, cache=[...])`
+    "etcd",  # `coord.connect("etcd://...")`
+    "postgres",  # `coord.connect("postgresql://...")`
+    "pgbouncer",  # the same, through PgBouncer with transaction pooling
+    "postgres-fork",  # `coord.from_env()` with a PostgreSQL address before a fork, used in the child
+    "aio-node",
+    "aio-open",
+    "aio-etcd",
+    "aio-postgres",
+)
 ENTRY_POINTS = [
     EntryPoint(name, "worker" if name == "from_env" else name.removeprefix("aio-").removesuffix("-fork"))
-    for row in table("Entry points")
-    for name in _code(row[0])
+    for name in _NAMES
 ]
-UNSUPPORTED = {
-    name: Feature(name, _code(where), tuple(call for call in _code(calls) if re.fullmatch(r"[A-Z]\w+\.\w+", call)))
-    for name, where, calls, _ in table("Unsupported features")
+
+
+def _methods(owner: str, names: str) -> tuple[str, ...]:
+    return tuple(f"{owner}.{name}" for name in names.split())
+
+
+#: Each feature's name and methods, by the first words of its row on the page.
+_ROWS = {
+    "[registers": ("registers", _methods("Coordinator", "register registers decide decided forget")),
+    "the methods of `here.cluster`": (
+        "cluster",
+        _methods("Cluster", "members leader add promote demote remove replace end_session history transfer_leadership"),
+    ),
+    "[two-phase commit": (
+        "two-phase commit",
+        ("DistributedTransaction.enlist", *_methods("Transactions", "register in_doubt blocked status resolve")),
+    ),
+    "an ephemeral key": ("ephemeral key with a ttl", ()),
+    "`config.renew`": ("renewal with another ttl", ()),
+    "[three-phase commit": ("three-phase commit", ()),
+    "`keys=`": ("client options", ()),
+    "`cache=`": ("client cache", ()),
 }
+
+
+def _feature(row: str) -> Feature:
+    """Return the feature that a row of the page describes. The row must be in `_ROWS`."""
+    topic, members, postgres, etcd = row.strip("| ").split(" | ")
+    ((name, methods),) = (feature for start, feature in _ROWS.items() if topic.startswith(start))
+
+    def is_unsupported(entry: EntryPoint) -> bool:
+        cell = etcd if entry.is_etcd else postgres if entry.is_postgres else members
+        return "`Unsupported`" in cell or (cell.startswith("Only on a `coord.Node`") and entry.backend != "node")
+
+    return Feature(name, tuple(entry.name for entry in ENTRY_POINTS if is_unsupported(entry)), methods)
+
+
+_FEATURES = [_feature(line) for line in read("backends").splitlines() if "| `Unsupported`" in line]
+UNSUPPORTED = {feature.name: feature for feature in _FEATURES}

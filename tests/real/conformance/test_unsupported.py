@@ -1,4 +1,4 @@
-"""Each call in the table of unsupported features raises `coord.Unsupported`, and leaves the coordinator working."""
+"""Each call of an unsupported feature raises `coord.Unsupported`, and leaves the coordinator working."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import coord
 from conformance.entry_points import UNSUPPORTED
 from conformance.memory_database import Connection, Store
 
-#: How to get an object of each class that the table names.
+#: How to get an object of each class that `UNSUPPORTED` names.
 HANDLES = {
     "Coordinator": lambda here: here,
     "Cluster": lambda here: here.cluster,

@@ -28,7 +28,13 @@ PROGRAMS = {
 }
 (UNIT,) = blocks(PAGE, "ini")
 (BALANCER,) = blocks(PAGE, "text")
-VARIABLES, ADD, TRANSFER = blocks(PAGE, "sh")
+VARIABLES, TRANSFER = blocks(PAGE, "sh")
+#: The guide links to these commands, and gives its own names and directory for them.
+(ADD,) = (
+    block.replace(" b ", " web-2 ").replace(" c ", " witness ").replace("--data-dir shared", "-d /var/lib/alerts")
+    for block in blocks(read("fixed-machines"), "sh")
+    if "coord member add" in block
+)
 HAPROXY = shutil.which("haproxy", path=f"{os.environ['PATH']}{os.pathsep}/usr/sbin")
 IPS = {"web-1": "10.0.0.1", "web-2": "10.0.0.2", "witness": "10.0.0.3"}
 
@@ -58,7 +64,7 @@ class Machines(Processes):
 
     def run(self, block):
         for line in self.localized(block, "web-1").splitlines():
-            timeout = () if " ls " in line else ("--timeout", str(MAX_WAIT))
+            timeout = () if " ls " in line or " members " in line else ("--timeout", str(MAX_WAIT))
             done = run(*shlex.split(line)[1:], *timeout)
             assert done.returncode == 0, done.stderr
 

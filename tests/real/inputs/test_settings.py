@@ -92,7 +92,7 @@ def test_the_directory_of_another_member(nodes: Nodes) -> None:
 
 def test_a_directory_in_use(nodes: Nodes) -> None:
     (first,) = nodes.start("a")
-    with pytest.raises(coord.IdentityError, match=f"in use by this process .pid {os.getpid()}.*coord.open"):
+    with pytest.raises(coord.IdentityError, match=f"in use by this process .pid {os.getpid()}.*coord.from_env"):
         nodes.start("a")
     assert first.status().name == "a"
     first.stop()

@@ -21,7 +21,8 @@ from support.waiting import MAX_WAIT, until
 
 PAGE = read("deployment")
 MAIN, DJANGO_JOBS, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE.replace('"0 2 * * *", tz="Europe/Berlin"', "1"))
-UVICORN, GUNICORN, WORKER, _, KEYGEN, CONTAINER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+UVICORN, GUNICORN, WORKER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
+_, KEYGEN, CONTAINER = blocks(read("containers"), "sh")
 JOBS = """
 import os
 
@@ -172,8 +173,8 @@ def test_the_first_container_starts_a_group(workdir: Path) -> None:
                 return False
 
         until(is_ready, "the container is ready")
-        paths = re.findall(r"^\| `(/\w*)` \|", PAGE, re.MULTILINE)
-        assert [web.get(path).status_code for path in paths] == [200] * 4
+        paths = re.findall(r"^\| `(/\w*)` \|", read("health-checks"), re.MULTILINE)
+        assert [web.get(path).status_code for path in paths] == [200] * 5
         until(lambda: "report" in run_shell(replace(REMOTE_COMMAND, seeds), workdir), "the command lists the job")
         check_clean_exit(server)
 

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,6 @@ from coord._member.clients.connections import SHED
 from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of
-from coord.options import _RANGES
 from coord.transports.zeromq import REASONS
 from frameworks.server import environment, run
 from support.pages import PAGES, ROOT, blocks, forked_output, read
@@ -65,7 +65,7 @@ ELSEWHERE = {
     "tutorial": "repository/test_tutorial.py",
 }
 #: Pages whose code needs extra setup, and that have their own tests in this module.
-HERE = {"asyncio", "integrations", "processes", "schedule-sets", "security", "shards"}
+HERE = {"asyncio", "entry-points", "integrations", "permissions", "schedule-sets", "security", "shards"}
 #: These pages contain signatures and fragments from docstrings. tests/pure/repository/test_manual.py checks them.
 GENERATED = {page for page in PAGES if page.startswith("api-")}
 
@@ -213,12 +213,12 @@ def test_the_code_for_asyncio(workdir: Path) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# processes.md
+# entry-points.md
 
 
 def test_the_client_is_accepted(workdir: Path) -> None:
     """The constructor validates the settings. Nothing is started, because the ports are only examples."""
-    (client,) = blocks(read("processes"))
+    (client,) = blocks(read("entry-points"))
     made = client.replace("coord.connect(", "coord.Client(")
     assert forked_output(f"import coord\n{made}print(client)", workdir) == "coord.Client('worker-17', group='orders')\n"
 
@@ -388,13 +388,13 @@ def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> N
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# security.md
+# security.md and permissions.md
 
 
 def test_keys_are_made_and_used_as_written(
     workdir: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Nothing is started: the addresses and the directory are the reader's."""
+    """The examples only load the keys, and start nothing."""
     monkeypatch.chdir(workdir)
     text = read("security")
     assert "coord keygen orders.key" in text
@@ -402,15 +402,15 @@ def test_keys_are_made_and_used_as_written(
     for name in ("orders", "a", "b", "c", "worker", "operator"):
         assert main(["keygen", f"{name}.key"]) == 0
         public[name] = capsys.readouterr().out.strip()
-    peers = {name: f"tcp://127.0.0.1:740{number}" for number, name in enumerate("abc")}
-    one, each = blocks(text)
-    found: dict[str, object] = {"coord": coord, "PEERS": peers}
-    exec(compile(one.replace("coord.connect(", "coord.Client("), "docs/operations/security.md", "exec"), found)
-    assert repr(found["node"]) == "coord.Node('a', group='coord')"
-    (listed,) = blocks(text, "text")
+    (one,) = blocks(text)
+    (each,) = blocks(read("permissions"))
+    found: dict[str, object] = {"coord": coord}
+    exec(compile(one, "docs/operations/security.md", "exec"), found)
+    assert isinstance(found["here"], coord.Coordinator)
+    (listed,) = blocks(read("permissions"), "text")
     lines = [re.sub(r"\S+…", public[re.split(r"[\s-]+", line)[1]], line) for line in listed.splitlines()[1:]]
     (workdir / "allowed").write_text("\n".join(lines))
-    exec(compile(each, "docs/operations/security.md", "exec"), found)
+    exec(compile(each, "docs/advanced/permissions.md", "exec"), found)
     keys = found["keys"]
     assert isinstance(keys, coord.Keys)
     assert [keys.of_member(name) for name in "abc"] == [[bytes.fromhex(public[name])] for name in "abc"]
@@ -421,12 +421,10 @@ def test_keys_are_made_and_used_as_written(
 
 
 def test_the_reasons_for_refusals_are_counted() -> None:
-    text = read("security")
-    reasons = re.findall(r'transport_dropped_total\{reason="(\w+)"\}', text)
-    assert set(reasons) == {"unknown_key", "forged"} <= set(REASONS)
+    text = read("permissions")
     known = {"T": REASONS, "M": frames.REASONS, "C": SHED}
     named = re.findall(r"\b([TMC]) `(\w+)`", text)
-    assert named
+    assert {("T", "unknown_key"), ("T", "forged")} <= set(named)
     assert [(metric, reason) for metric, reason in named if reason not in known[metric]] == []
 
 
@@ -446,27 +444,11 @@ def test_every_error_has_a_line_that_says_what_to_do() -> None:
 # options.md
 
 
-def shown(name: str, value: object) -> str:
-    """As a reader likes to see it."""
-    if isinstance(value, str):
-        return f'`"{value}"`'
-    if isinstance(value, (bool, tuple)):
-        return str(value)
-    assert isinstance(value, (int, float))
-    for unit, size in (("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
-        if "bytes" in name and value >= size and value % size == 0:
-            return f"{value // size} {unit}"
-    return f"{value:,.10g}" if isinstance(value, float) else f"{value:,}"
-
-
-def test_every_option_has_its_real_default_and_range() -> None:
-    rows = re.findall(r"^\| `(\w+)` \| ([^|]+) \| (?:([^|]+) )?\| [^|]+ \|$", read("options"), re.MULTILINE)
-    defaults = coord.Options()
-    real = [
-        (name, shown(name, getattr(defaults, name)), " to ".join(shown(name, end) for end in _RANGES.get(name, ())))
-        for name in defaults.__dataclass_fields__
-    ]
-    assert rows == real
+def test_every_option_is_described() -> None:
+    """The generator skips a field that has no comment."""
+    text = read("options")
+    assert re.findall(r"^\| `(\w+)` \|", text, re.MULTILINE) == [field.name for field in fields(coord.Options)]
+    assert "| `max_value_bytes` | 64 KiB | 1 to 1 MiB | The maximum size" in text
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -513,7 +495,7 @@ def test_the_documented_config_file_is_valid(workdir: Path) -> None:
 
 
 def test_every_file_of_a_data_directory_is_explained(workdir: Path) -> None:
-    section = read("recovery").partition("## Contents of a data directory")[2]
+    section = read("storage").partition("## Contents of a data directory")[2].partition("\n## ")[0]
     told = {name.rstrip("…") for row in re.findall(r"^\| (`.+?) \|", section, re.MULTILINE) for name in row.split("`")}
     with coord.open(data_dir=workdir / "d", registry=None, options=coord.Options(snapshot_entries=1)) as here:
         for number in range(5):

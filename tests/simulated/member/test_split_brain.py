@@ -125,6 +125,7 @@ def test_the_error_names_the_other_group_and_the_remedy(seeds):
     error = two_groups(seeds).up("a", "abc").wait(1).processes["a"].failure
     assert isinstance(error, IdentityError)
     assert f"its {'seeds' if seeds else 'peers'} include" in str(error) and "join=True" in str(error)
+    assert "COORD_JOIN=1" in str(error)
 
 
 @BOTH_LISTS

@@ -37,7 +37,7 @@ class HostileServed(Served):
             "leader_changes": counters.leader_changes,
             "term": self._node.status().term,
             "lag": counters.loop_lag_max,
-            # As docs/operations/security.md calls the metrics that these are.
+            # As docs/advanced/permissions.md calls the metrics that these are.
             "refused": {
                 **{f"T {reason}": count for reason, count in counters.transport_dropped.items()},
                 **{f"M {reason}": count for reason, count in counters.frames_dropped.items()},

@@ -235,6 +235,7 @@ class ReplicaStatus:
             key_failure="".join(self._denials()[:1]) if is_distrusted else "",
             survey=survey,
             has_lost_group=is_spare and is_leader_overdue,
+            is_catching_up=self.age(replica.now) == math.inf and not core.lone,
         )
 
     def poll_facts(self) -> GroupFacts:

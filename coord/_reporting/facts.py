@@ -70,7 +70,8 @@ class Facts:
             return ""
         if not (members.has_leader if isinstance(members, OldMember) else members["leader"]):
             return "This host has no contact with a leader."
-        return "This host is behind its leader." if isinstance(members, dict) and members["is_outdated"] else ""
+        is_behind = isinstance(members, dict) and (members["is_outdated"] or members.get("is_catching_up"))
+        return "This host is behind its leader." if is_behind else ""
 
 
 def report_fields(facts: Facts) -> dict[str, Any]:

@@ -57,6 +57,8 @@ class _LaterFacts(TypedDict, total=False):
     survey: SurveyFacts
     #: Whether this host is a spare, and no member reports a leader.
     has_lost_group: bool
+    #: Whether this member has yet to catch up after its start. Its copy of the state can then have any age.
+    is_catching_up: bool
 
 
 class GroupFacts(_LaterFacts):

@@ -128,7 +128,8 @@ class LocalView(ABC):
                 return store
             with suppress(CoordError):
                 if not loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS)):
-                    _log.warning("%s: no majority has been reachable since startup, so reads may be stale", loop.name)
+                    why = "no majority has been reachable" if self.lacks_majority() else "this copy has not caught up"
+                    _log.warning("%s: %s since startup, so reads may be stale", loop.name, why)
         self.__dict__["config"] = store
         return store
 

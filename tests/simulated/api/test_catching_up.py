@@ -1,0 +1,42 @@
+"""The reports of a restarted member that has a leader, but still lacks the latest writes."""
+
+import random
+
+import pytest
+
+import coord.testing
+from api.surveyed import Surveyed
+from coord._reporting.facts import Facts
+from coord._reporting.problems import find_unchecked
+
+
+@pytest.fixture
+def site():
+    """Restart the first follower, which then needs about 20 s to catch up."""
+    with coord.testing.Group(virtual=True) as group:
+        site = Surveyed(group)
+        late = site.followers[0]
+        for number in range(3):  # the log records a commit only with a later write
+            group[late].config["early"] = number
+        group.kill(late)
+        for number in range(40):
+            group[site.leader].config[f"key/{number}"] = random.Random(number).randbytes(60_000)
+        group._runtime.simulation.network.bandwidth = {late: 125_000}
+        group.restart(late)
+        group.wait_until(lambda: site.facts(late)["leader"])
+        yield site
+
+
+def test_overdue_runs_are_checked_only_after_the_member_has_caught_up(site):
+    def unchecked():
+        return [part.what for part in find_unchecked(Facts(members=site.facts(site.followers[0]), jobs={}))]
+
+    assert "overdue runs" in unchecked()
+    site.advance(60)
+    assert "overdue runs" not in unchecked()
+
+
+def test_a_stale_read_is_not_blamed_on_a_missing_majority(site, caplog):
+    assert "key/39" not in site.group[site.followers[0]].config
+    assert "has not caught up" in caplog.text
+    assert "majority" not in caplog.text

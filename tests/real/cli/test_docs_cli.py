@@ -106,6 +106,15 @@ def test_every_command_has_an_example() -> None:
     assert not {name for name in commands - groups if f"coord {name}" not in shown}
 
 
+def test_the_examples_without_output_have_valid_arguments() -> None:
+    """Only the examples with output are run, so nothing else would notice a renamed flag in the others."""
+    commands = re.findall(r"(?m)^coord ([^&|>\n]+)", "".join(blocks(PAGE, "sh")))
+    assert commands
+    parser = build_parser()
+    for command in commands:
+        parser.parse_args(shlex.split(command.partition(" -- ")[0], comments=True))
+
+
 def names(text: str) -> list[str]:
     return re.findall("`([^`]+)`", re.sub(r"\([^)]*\)", "", text))
 

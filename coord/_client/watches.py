@@ -16,7 +16,7 @@ from typing import Any
 
 from coord._client.prefixes import PrefixIndex
 from coord._platform.threads import Bell, WaitFor, wait_for
-from coord.errors import Compacted, CoordError
+from coord.errors import Compacted, CoordError, Unavailable
 
 PUT, DELETE = "put", "delete"
 
@@ -79,6 +79,8 @@ class Watch:
         self._notified = False
         #: Changes before this revision are skipped. 0 means that none are skipped.
         self.first_revision = 0
+        #: Only some of the existing keys have arrived. They become events when the rest has arrived too.
+        self.is_loading = False
         #: The reason why the watch ended (only the first entry counts), and the callbacks still to be notified.
         self._over: list[CoordError | None] = []
         self._when_over: list[Callable[[CoordError | None], None]] = []
@@ -249,6 +251,9 @@ class Watch:
             return change is not None or self._closed or self._error is not None
 
         self._wait_for(self._bell, is_ready, self._timeout)
+        was_loading = self.is_loading  # read first, because it is cleared after the keys have been added
+        if not is_ready() and was_loading:
+            raise still_loading(self.prefix)
         if change is None and self._error is not None and not self._closed:
             raise self._error
         return change
@@ -266,6 +271,14 @@ class Watch:
             with suppress(KeyError):
                 return self._latest.popitem(last=False)[1]
         return None
+
+
+def still_loading(prefix: str) -> Unavailable:
+    """Return the error for a reader whose timeout expires too early. Ending its iteration would imply "no keys"."""
+    return Unavailable(
+        f"The existing keys under {prefix!r} have not all arrived within the watch's timeout. The watch is still "
+        "open and loading them. Iterate again, or pass a longer timeout."
+    )
 
 
 class Watches:

@@ -418,7 +418,8 @@ class ConfigMap(MutableMapping[str, Any]):
             raises `Compacted` if it cannot.
         from_revision: report the changes from this revision on (inclusive) instead of the existing keys. Raises
             `Compacted` if that history is no longer available.
-        timeout: end the iteration after this many seconds without an event.
+        timeout: end the iteration after this many seconds without an event. If the existing keys are still arriving
+            over a slow link, the iteration raises `Unavailable` instead.
         callback: called with each event, one at a time, on a callback thread. Exceptions are logged and the watch
             continues.
         exact: watch only the key `prefix` itself.

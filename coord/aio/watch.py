@@ -83,6 +83,11 @@ class Watch(Subscription):
                 if (event := watch.take()) is not None:
                     return event
                 if not await reader.wait(self._timeout):
+                    was_loading = watch.is_loading
+                    if (event := watch.take()) is not None:
+                        return event
+                    if was_loading:
+                        raise watches.still_loading(self.prefix)
                     break
             finally:
                 readers.discard(reader)
@@ -150,6 +155,7 @@ class _Delivery:
     def _take(self) -> Call | None:
         watch = self._watch
         if watch is not None and self.callback is not None:
+            was_loading = watch.is_loading
             try:
                 if (event := watch.take()) is not None:
                     if event.revision > self._opened_at:  # a busy watch may never run out of events
@@ -159,7 +165,10 @@ class _Delivery:
                 if not isinstance(error, ClosedError):
                     _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
-            self._wake_readers()
+            if watch.closed or not was_loading:
+                self._wake_readers()
+            elif not watch.is_loading:
+                self._pump.wake()  # loading has ended during this call, and its notification may have been skipped
         return self._last.popleft() if self._last else None
 
     async def _invoke(self, fn: Callable[[Any], object], argument: object) -> object:

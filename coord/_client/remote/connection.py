@@ -182,12 +182,12 @@ class MemberConnection:
         if self._renewals_sent > _UNANSWERED_MAX:
             # The member responds, but may be partitioned from the group.
             self.selector.start_search(now, self.member_name)
-        self._was_lagging = self._member_is_lagging()
+        self._was_lagging = self.member_is_lagging()
         self._ping(now)
         # A renewal is due as often, so both are sent in one loop iteration.
         self._owner.own.renew_now()
 
-    def _member_is_lagging(self) -> bool:
+    def member_is_lagging(self) -> bool:
         """Return whether the attached member is lagging behind the group.
 
         A lagging member, such as one with a full disk, may still renew sessions, but it cannot answer commands.
@@ -346,7 +346,7 @@ class MemberConnection:
             if selector.member_unhealthy:
                 behind = f"{self.member_name!r} is lagging behind the group"
                 unacknowledged = f"no session renewal sent through {self.member_name!r} was acknowledged"
-                self._detach(behind if self._member_is_lagging() else unacknowledged)
+                self._detach(behind if self.member_is_lagging() else unacknowledged)
             elif self._owner.may_move(message.index):
                 self._detach(f"the preferred member {sender.name!r} is available again")
             else:
@@ -401,7 +401,7 @@ class MemberConnection:
             self._record_age(sent_at, message.age)
             self._spares_ping = True
         self._renewals_sent = 0
-        if not self._member_is_lagging():
+        if not self.member_is_lagging():
             self.selector.stop_search(self._owner.now)
 
     def take_ping_response(self, message: QueryResponse) -> bool:
@@ -422,7 +422,7 @@ class MemberConnection:
         """
         self._member_age = age
         # One report is not enough: a member that has just started lags until the leader contacts it.
-        if self._was_lagging and self._member_is_lagging():
+        if self._was_lagging and self.member_is_lagging():
             self.selector.start_search(self._owner.now, self.member_name)
         if age < NEVER:
             self.confirm(self._pinged_revision, sent_at - age / NANOSECONDS)

@@ -118,7 +118,11 @@ class KeySubscription:
         if message.after[1] == "":
             self._found = {}
         self._found.update((row[0], row) for row in message.rows)
-        return self._take_all(message.upto[0]) if message.upto[1] == "" else True
+        if message.upto[1] == "":
+            return self._take_all(message.upto[0])
+        if not self.ready and isinstance(self.sink, WatchSink):
+            self.sink.mark_loading()
+        return True
 
     def _fits(self, message: WatchUpdate) -> bool:
         revision, _, resetting = self.place
@@ -184,10 +188,22 @@ class WatchSink:
         watch = self._find()
         return watch is not None and not watch.closed
 
+    def mark_loading(self) -> None:
+        """Record that a part of the initial keys has arrived."""
+        if (watch := self._find()) is not None:
+            watch.is_loading = True
+
+    def _finish_loading(self) -> None:
+        watch = self._find()
+        if watch is not None and watch.is_loading:
+            watch.is_loading = False
+            watch.put(())  # wakes a reader that has already taken all events
+
     def begin(self, changes: list[KeyChange], revision: int | None) -> None:
         watch = self._find()
         if watch is not None and self._initial:
             watch.put(changes, bounded=False)
+        self._finish_loading()
         self._report_start(None)
 
     def changed(self, changes: list[KeyChange], revision: int | None) -> None:
@@ -199,14 +215,15 @@ class WatchSink:
         if not self._conflates:
             return False
         self.changed(changes, revision)
+        self._finish_loading()  # a forked child may have inherited a loading watch
         return True
 
     def end(self, error: CoordError) -> None:
         watch = self._find()
-        if self._on_started is not None:
-            self._report_start(error)
-        elif watch is not None:
+        # The caller may already have received a watch that is still loading.
+        if watch is not None and (self._on_started is None or watch.is_loading):
             watch.end(error)
+        self._report_start(error)
 
     def _report_start(self, result: Any) -> None:
         on_started, self._on_started = self._on_started, None

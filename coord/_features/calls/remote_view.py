@@ -66,6 +66,7 @@ from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
 from coord._features.calls.local_reads import LocalReads
 from coord._member.membership_requests import FORCE, LEARNER
+from coord._platform.logs import Log
 from coord._platform.strings import plain
 from coord._platform.threads import copy_error
 from coord._reporting.group_facts import GroupFacts
@@ -85,6 +86,8 @@ if TYPE_CHECKING:
     from coord._client.loop import Loop
 
 T = TypeVar("T")
+
+_log = Log("coord.config")
 
 #: The maximum number of attempts at a range read whose revision is compacted before the read finishes.
 _RANGE_TRIES = 10
@@ -278,10 +281,24 @@ class RemoteView(ConsensusView):
             self._loop.post(partial(self._subscribe, watch, place, True, None))
             return
         self._loop.post(partial(self._subscribe, watch, place, initial, on_started))
-        if not waiter.wait(self._caller.default_timeout):
+        if waiter.wait(self._caller.default_timeout):
+            if isinstance(waiter.answer, CoordError):
+                raise copy_error(waiter.answer)
+        elif not watch.is_loading:
             raise self._caller.no_answer(True, None)
-        if isinstance(waiter.answer, CoordError):
-            raise copy_error(waiter.answer)
+        elif initial and watch.conflates:
+            self.caches.doubt()
+            _log.warning(
+                "The watch on prefix %r is still loading the existing keys, so its events are late.", watch.prefix
+            )
+        else:
+            # The transfer may restart at a later revision, and this watch would miss the changes in between.
+            raise Unavailable(
+                f"The watch on prefix {watch.prefix!r} was not opened, because only some of the existing keys arrived "
+                f"within {self._caller.default_timeout:g} s. The link may be too slow for that much data. Pass "
+                "from_revision= to skip those keys, watch a longer prefix, or raise default_timeout.",
+                leader=self.leader(),
+            )
 
     def detach(self, watch: Watch) -> Position | None:
         """Detach `watch` from the parent's client in a forked child. Return its position, or None if it has none."""
@@ -519,6 +536,8 @@ class RemoteView(ConsensusView):
             return f"{member} has no known leader; an election is in progress or it cannot reach a quorum"
         if reason := self.remote.shed_reason:
             return f"{member} has not answered, and refused an earlier request ({LIMITS.get(reason, reason)})"
+        if connection.member_is_lagging():
+            return f"{member} has not answered, and is behind its leader (`coord status` shows its progress)"
         return f"{member} has not answered"
 
     def transfer(self, to: str | None, timeout: float | None) -> None:

@@ -135,6 +135,66 @@ def test_watches_share_the_link_and_miss_no_key(site, size):
     assert sum(len(mirror.store) for mirror in mirrors) == count
 
 
+@sizes
+def test_a_watch_opens_although_its_keys_take_longer_than_the_timeout(site, size):
+    count = site.fill(size)
+    site.limit("client")
+    events = []
+    site.config.watch("key/", callback=events.append)
+    assert not events
+    site.config.put("key/new", 1)
+    site.finish(lambda: len(events) > count)
+    assert [event.key for event in events] == [f"key/{name}" for name in (*range(count), "new")]
+
+
+def test_a_loading_watch_does_not_look_empty_and_survives_its_member(site):
+    count = site.fill(65_000)
+    site.limit("client")
+    watch = site.config.watch("key/", timeout=0.5)
+    with pytest.raises(coord.Unavailable, match="still open and loading"):
+        next(watch)
+    site.simulation.kill(site.member)
+    site.process.sleep(40)
+    assert len(list(watch)) == count
+
+
+def test_a_loading_watch_ends_with_its_client(site):
+    site.fill(65_000)
+    site.limit("client")
+    watch = site.config.watch("key/")
+    site.process.client.stop()
+    assert watch.is_over
+    with pytest.raises(coord.ClosedError):
+        next(watch)
+
+
+@pytest.mark.parametrize("argument", ["initial", "conflate"])
+def test_a_watch_that_cannot_open_names_the_remedy_and_frees_the_link(site, argument):
+    site.fill(65_000)
+    site.limit("client")
+    with pytest.raises(coord.Unavailable, match=r"only some of the existing keys arrived.*from_revision="):
+        site.config.watch("key/", **{argument: False})
+    site.process.sleep(1)
+    site.network.bytes_sent.clear()
+    watch = site.config.watch("key/", from_revision=site.config.revision + 1, **{argument: False})
+    site.config.put("key/new", 1)
+    assert next(watch).key == "key/new"
+    site.process.sleep(10)
+    assert site.network.bytes_sent[site.member, "client"] < 65_000
+
+
+def test_a_timeout_names_a_member_that_is_behind(site):
+    site.network.bandwidth = {site.member: BYTES_PER_SECOND}
+    site.process.replica.connection.selector.start_search = lambda now, member: None  # as if it knew no other member
+    writer = ClientProcess(site.simulation, "writer", coord.Options(), member=site.leader)
+    writer.client.start()
+    for number in range(60):
+        writer.client.config.put(f"key/{number}", bytes(65_000))
+    writer.unwind()
+    with pytest.raises(coord.Unavailable, match="is behind its leader"):
+        site.config.get("key/59", linearizable=True)
+
+
 def test_a_client_leaves_a_lagging_member_once(site):
     connection = site.process.replica.connection
     connection.selector.failback_delays = HostSelector.failback_delays

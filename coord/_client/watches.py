@@ -79,7 +79,7 @@ class Watch:
         self._notified = False
         #: Changes before this revision are skipped. 0 means that none are skipped.
         self.first_revision = 0
-        #: Only some of the existing keys have arrived. They become events when the rest has arrived too.
+        # Only some of the existing keys have arrived. They become events when the rest has arrived too.
         self.is_loading = False
         #: The reason why the watch ended (only the first entry counts), and the callbacks still to be notified.
         self._over: list[CoordError | None] = []

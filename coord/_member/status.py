@@ -201,7 +201,8 @@ class ReplicaStatus:
     def can_confirm_reads(self) -> bool:
         """Return whether a linearizable read is likely to succeed on this member. Any thread may call this."""
         replica = self._replica
-        is_current = self.age(replica.now) <= 2 * replica.options.election_timeout[1]
+        # A follower that keeps up confirms its state about every six heartbeats.
+        is_current = self.age(replica.now) <= max(replica.options.election_timeout[0], 10 * replica.options.heartbeat)
         return is_current and self.has_leader() and not replica.has_disk_fault
 
     def _denials(self) -> list[str]:

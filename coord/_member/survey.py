@@ -257,7 +257,12 @@ class Survey:
 def _backlogs(reports: dict[str, SurveyReport]) -> dict[str, Backlog]:
     newest = max(report.last_index for report in reports.values())
     return {
-        name: Backlog(entries=newest - one.last_index, snapshot_held=one.snapshot_held, snapshot_size=one.snapshot_size)
+        name: Backlog(
+            entries=newest - one.last_index,
+            last_index=one.last_index,
+            snapshot_held=one.snapshot_held,
+            snapshot_size=one.snapshot_size,
+        )
         for name, one in reports.items()
         if one.last_index < newest
     }

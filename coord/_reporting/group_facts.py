@@ -23,6 +23,8 @@ class Backlog(TypedDict):
     """The data that a member has yet to receive."""
 
     entries: int
+    #: Unlike `entries`, this shows progress even while new entries are written.
+    last_index: int
     #: The bytes received of the snapshot that it is pulling, and its size. Both are 0 if there is none.
     snapshot_held: int
     snapshot_size: int

@@ -155,7 +155,7 @@ def _progress_of(name: str, facts: GroupFacts) -> str:
         return ""
     if size := backlog["snapshot_size"]:
         return f"It has received {backlog['snapshot_held'] / size:.0%} of a snapshot of {size / 1e6:.1f} MB."
-    return f"It has about {backlog['entries']} left to receive."
+    return f"It has reached entry {backlog['last_index']}, and has about {backlog['entries']} left to receive."
 
 
 def _without_leader(group: str, facts: GroupFacts) -> Problem:

@@ -1,6 +1,7 @@
 """Bulk data on links with a limited bandwidth, with default options."""
 
 import random
+import re
 from contextlib import contextmanager
 
 import pytest
@@ -100,6 +101,21 @@ def test_a_burst_waits_for_the_link(link, size, writer, slow_hosts):
         site.watch_until(lambda: all(write.done() for write in writes), seconds_for(2 * total, link))
         assert all(write.result() for write in writes)
         assert max(site.network.bytes_sent.values()) < 1.5 * total
+
+
+def test_a_member_that_falls_behind_notices_it_early_and_shows_progress():
+    with started() as site:
+        late = site.followers[1]
+        site.limit([late], [2, 0.002])
+        assert site.replica(late).status.can_confirm_reads()
+        site.write(site.leader, 100, 50_000)
+        site.advance(3)
+        # Otherwise `/elected` would keep waiting for this member instead of asking the others.
+        assert not site.replica(late).status.can_confirm_reads()
+        goal = site.replica(site.leader).core.commit
+        texts = site.watch_until(lambda: site.replica(late).core.commit >= goal, 60)
+        reached = [int(index) for index in re.findall(r"reached entry (\d+)", " ".join(texts))]
+        assert reached == sorted(reached) and len(set(reached)) > 1
 
 
 def test_a_slow_disk_is_not_mistaken_for_a_slow_link():

@@ -31,7 +31,7 @@ from coord._consensus.wire.peer_messages import (
 )
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
-from coord.transports.base import DOWN, PeerEvent
+from coord.transports.base import DOWN, UP, PeerEvent
 
 #: Seconds between a follower's requests, which replace lost reports.
 _REQUEST_SECONDS = 5.0
@@ -96,6 +96,8 @@ class Assessments:
         self._marked_index = 0
         self._overdue_index = 0
         self._marked_at = -math.inf
+        #: By member: the commit index when it reconnected. It is behind until it has that entry, however recent.
+        self._missed: dict[str, int] = {}
 
     def current(self) -> Assessment | None:
         """Return the leader's assessment, or None if it is not available. Any thread may call this."""
@@ -110,6 +112,7 @@ class Assessments:
 
     def on_role_change(self) -> None:
         self._subscriptions.clear()
+        self._missed.clear()
         self._marked_index = 0
         self._overdue_index = 0
         self._requested_at = -math.inf
@@ -123,6 +126,7 @@ class Assessments:
             return
         if replica.now >= self._marked_at + max(_LAG_SECONDS, 2 * replica.options.election_timeout[1]):
             self._overdue_index = self._marked_index
+            self._missed = {name: index for name, index in self._missed.items() if index > self._overdue_index}
             # On slow links, a group that keeps committing can have a long queue. That is not a member's fault.
             self._marked_index = min(replica.core.log.last_index, replica.core.commit + 1)
             self._marked_at = replica.now
@@ -163,10 +167,12 @@ class Assessments:
             self._report_changes()
 
     def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
-        """Stop reporting to a member whose connection has ended. Its next process may run an earlier release."""
+        core = self._replica.core
         for event in events:
             if event.kind == DOWN:
-                self._subscriptions.pop(event.peer, None)
+                self._subscriptions.pop(event.peer, None)  # its next process may run an earlier release
+            elif event.kind == UP and core.leading is not None:
+                self._missed[event.peer] = core.commit
 
     def _report_changes(self) -> None:
         replica = self._replica
@@ -203,11 +209,12 @@ class Assessments:
         progress = core.progress_of(name)
         if progress is None or not progress.has_answered(core.now - core.settings.election_timeout[1]):
             return MemberCondition(name, self._why_silent(name), _SILENCE_MAX)
-        condition = DISK if progress.disk_slow else BEHIND if self._is_behind(progress) else HEALTHY
+        condition = DISK if progress.disk_slow else BEHIND if self._is_behind(name, progress) else HEALTHY
         return MemberCondition(name, condition, max(0, math.ceil(1000 * (core.now - progress.contact))))
 
-    def _is_behind(self, progress: Progress) -> bool:
-        return progress.state == SNAPSHOT or not progress.match or progress.match < self._overdue_index
+    def _is_behind(self, name: str, progress: Progress) -> bool:
+        needed = max(self._overdue_index, self._missed.get(name, 0))
+        return progress.state == SNAPSHOT or not progress.match or progress.match < needed
 
     def _why_silent(self, name: str) -> str:
         replica = self._replica

@@ -6,8 +6,10 @@ import pytest
 
 import coord.testing
 from api.surveyed import Surveyed
+from coord._backends.control.errors import CommandError
 from coord._reporting.facts import Facts
 from coord._reporting.problems import find_unchecked
+from coord.transports.base import UP
 
 
 @pytest.fixture
@@ -23,6 +25,7 @@ def site():
             group[site.leader].config[f"key/{number}"] = random.Random(number).randbytes(60_000)
         group._runtime.simulation.network.bandwidth = {late: 125_000}
         group.restart(late)
+        site.signal(UP, *group.names)
         group.wait_until(lambda: site.facts(late)["leader"])
         yield site
 
@@ -34,6 +37,14 @@ def test_overdue_runs_are_checked_only_after_the_member_has_caught_up(site):
     assert "overdue runs" in unchecked()
     site.advance(60)
     assert "overdue runs" not in unchecked()
+
+
+def test_the_next_host_may_stop_only_after_the_member_has_caught_up(site):
+    site.advance(1)
+    with pytest.raises(CommandError, match="lacks recent log entries"):
+        site.ok_to_stop(site.followers[1], on=site.leader)
+    site.advance(60)
+    assert site.ok_to_stop(site.followers[1], on=site.leader).tolerance == 0
 
 
 def test_a_stale_read_is_not_blamed_on_a_missing_majority(site, caplog):

@@ -30,6 +30,6 @@ def test_the_checker_notices_a_member_that_counts_as_healthy_because_it_answers(
 
 
 def test_the_checker_notices_a_problem_that_never_clears(monkeypatch):
-    monkeypatch.setattr(Assessments, "_is_behind", lambda self, progress: True)
+    monkeypatch.setattr(Assessments, "_is_behind", lambda self, name, progress: True)
     with pytest.raises(Stuck, match="the healed group reports"):
         LastingFaults(LEADER_WITHOUT_QUORUM).run()

@@ -19,7 +19,8 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
-from typing import Protocol
+from functools import wraps
+from typing import ParamSpec, Protocol, TypeVar
 
 from coord._platform import green_threads
 from coord._platform.clock import clock
@@ -31,6 +32,8 @@ from coord._process import exit_threads, frameworks
 from coord.errors import ConfigurationError
 
 _log = Log("coord.host")
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
 
 #: Seconds that an exit, or `stop` without a timeout, waits for running work. With `STOP_SECONDS`, this stays below the
 #: 30 s that gunicorn and Kubernetes allow by default.
@@ -44,6 +47,8 @@ STOP_SECONDS = 5.0
 _EXIT_SECONDS = STOP_SECONDS
 #: If a member has to leave an elastic group, closing may last until this many seconds after the start of the stop.
 LEAVE_SECONDS = 20.0
+#: Seconds from the start of an exit in which another `sys.exit(0)` counts as a duplicate of the same stop request.
+_DUPLICATE_SECONDS = 1.0
 #: Above the priority of all finalizers of `multiprocessing` itself, because the work may need its queues and pools.
 _BEFORE_FINALIZERS = 100
 _AFTER_CHILDREN = -1
@@ -69,6 +74,8 @@ _leaving: WeakOrderedSet[Stoppable] = WeakOrderedSet()
 _pid = 0
 _has_main_ended = False
 _precedes_process_pools = False
+#: When the first step of the exit started.
+_exit_started: float | None = None
 #: When the exit started to wait for the work.
 _grace_started: float | None = None
 
@@ -77,13 +84,14 @@ def register(obj: Stoppable, *, leaves: bool = False) -> None:
     """Register an object to be stopped at exit. The first call installs the hook, so importing has no side effects.
 
     leaves: whether the object may have to leave an elastic group, in which case it gets more time."""
-    global _pid, _has_main_ended, _grace_started
+    global _pid, _has_main_ended, _exit_started, _grace_started
     if _pid != os.getpid():
         if not _pid:
             _hook_into_exit()
             _warn_if_exit_aborts()
         _pid = os.getpid()
         _has_main_ended = False
+        _exit_started = None
         _grace_started = None
         _started.clear()
         _leaving.clear()
@@ -199,6 +207,29 @@ def _running() -> list[Stoppable]:
     return _started.all() + _leaving.all() if _pid == os.getpid() else []
 
 
+def _survives_duplicate_stop(step: Callable[_P, _T]) -> Callable[_P, _T]:
+    """Make an idempotent step of the exit start again if a duplicate of the stop signal interrupts it.
+
+    A signal to a process group reaches a worker directly, and again through its master. gunicorn's handler calls
+    `sys.exit(0)` each time. A later signal, a KeyboardInterrupt and a failure status still interrupt the step.
+    """
+
+    @wraps(step)
+    def run(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+        global _exit_started
+        if _exit_started is None:
+            _exit_started = clock()
+        deadline = _exit_started + _DUPLICATE_SECONDS
+        while True:
+            try:
+                return step(*args, **kwargs)
+            except SystemExit as error:
+                if error.code not in (0, None) or clock() >= deadline:
+                    raise
+
+    return run
+
+
 def _on_main_ended() -> None:
     """Drain now, unless threads of the application continue and may rely on the work."""
     global _has_main_ended, _grace_started
@@ -206,7 +237,7 @@ def _on_main_ended() -> None:
         return
     _has_main_ended = True
     try:
-        if _running() and exit_threads.has_application_ended():
+        if _running() and _survives_duplicate_stop(exit_threads.has_application_ended)():
             _drain()
         else:
             atexit.register(_drain)  # the newest handler runs first, once those threads have ended
@@ -221,9 +252,14 @@ def _drain() -> None:
     if _grace_started is not None:
         return
     _grace_started = clock()
+    _drain_by(_grace_started + FINISH_SECONDS)
+
+
+@_survives_duplicate_stop
+def _drain_by(deadline: float) -> None:
     with ExitStack() as stack:
         for wait in [stack.enter_context(obj.draining()) for obj in _running()]:
-            wait(max(0.0, _grace_started + FINISH_SECONDS - clock()))
+            wait(max(0.0, deadline - clock()))
 
 
 def _finish_before_finalizers() -> None:
@@ -233,6 +269,7 @@ def _finish_before_finalizers() -> None:
         _finish_all()
 
 
+@_survives_duplicate_stop
 def _finish_all() -> float:
     """Finish all work. Returns when the grace period started."""
     global _grace_started
@@ -263,6 +300,7 @@ def _stop_all(**signal_arguments: object) -> None:
     _stop_by(_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS))
 
 
+@_survives_duplicate_stop
 def _stop_by(objects: WeakOrderedSet[Stoppable], deadline: float) -> None:
     for obj in objects.all():
         obj.stop(max(0.0, deadline - clock()))

@@ -294,6 +294,54 @@ started.wait()
     assert output(tmp_path, program, is_interrupted=True) == "False"
 
 
+SIGNALLED = """
+import signal
+shutdown._LAST_SECONDS = 0.0
+shutdown._DUPLICATE_SECONDS = 100.0
+here = connect()
+handled = threading.Semaphore(0)
+status = 0
+signal.signal(signal.SIGTERM, lambda *_: (handled.release(), sys.exit(status)))
+
+def work(signals=2, seconds=0.3):
+    wait_for_exit(here)
+    for _ in range(signals):
+        time.sleep(0.1)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+        handled.acquire()
+    time.sleep(seconds)
+    print("finished", flush=True)
+
+as_job = here.schedule("export", "@yearly", immediately=True)
+"""
+
+
+@pytest.mark.parametrize("register", ["as_job(work)", "here.on_leader(lambda leadership: work())"])
+def test_duplicates_of_the_stop_signal_do_not_cut_the_work_short(tmp_path, register):
+    program = f"{register}; atexit.register(print, 'handler'); started.wait()"
+    assert output(tmp_path, SIGNALLED + program).split() == ["finished", "handler"]
+
+
+@pytest.mark.parametrize("setting", ["status = 1", "shutdown._DUPLICATE_SECONDS = 0.0"], ids=["abort", "later signal"])
+def test_a_signal_that_is_not_a_duplicate_ends_the_wait(tmp_path, setting):
+    program = f"{setting}; as_job(lambda: work(1, 1000)); started.wait()"
+    assert output(tmp_path, SIGNALLED + program, is_interrupted=True) == ""
+
+
+def test_a_duplicate_of_the_stop_signal_does_not_interrupt_the_closing(tmp_path):
+    program = """
+loop = here._caller.loop
+join = loop._join
+
+def interrupted_join(deadline):
+    loop._join = lambda deadline: print("closed" if join(deadline + 100) else "open") or True
+    signal.raise_signal(signal.SIGTERM)
+
+loop._join = interrupted_join
+"""
+    assert output(tmp_path, SIGNALLED + program) == "closed"
+
+
 @slow
 @needs_threads_at_exit
 def test_an_async_run_can_use_executors_during_the_exit(tmp_path):

@@ -172,7 +172,7 @@ class ScheduleCheck:
             return Finding(is_answered=True)
         if (due := plan.pending()) is None:
             return Finding()
-        run = schedule.new_run(due, store, self._key[0].get("first"))
+        run = schedule.new_run(due, store, self._key[0].get("first"), plan.next_start)
         if self.step is not Step.START or plan.is_missed():
             if (finding := self._find_obstacle(due, run)) is not None:
                 return finding

@@ -125,10 +125,11 @@ class Schedule:
     def _bind(self, due: float, hold: Hold) -> Callable[[], Any]:
         return partial(self.function.invoke, (), {}, {"due": self.timetable.moment(due), "hold": hold})
 
-    def new_run(self, due: float, store: CoordinatorStore, first: object) -> JobInvocation:
+    def new_run(self, due: float, store: CoordinatorStore, first: object, next_start: float) -> JobInvocation:
         """Return the `JobInvocation` for the timer's run at `due`. `first` is that field of the timetable's key."""
         grace_end = self._grace_end(due, first)
-        return self.job.new_run(self.function, self.name, period_key(due), False, store, grace_end=grace_end)
+        key = period_key(due)
+        return self.job.new_run(self.function, self.name, key, False, store, grace_end=grace_end, next_start=next_start)
 
     def _grace_end(self, due: float, first: object) -> float:
         if self.grace is None or due == first:

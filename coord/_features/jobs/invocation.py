@@ -20,7 +20,7 @@ from coord._features.calls.transferred import warn_if_cut_short
 from coord._features.jobs import rules
 from coord._features.jobs.admission import Admission
 from coord._features.jobs.key_history import KeyHistory
-from coord._features.jobs.recorder import RunRecorder, record_cancellation
+from coord._features.jobs.recorder import NO_RETRY, RunRecorder, record_cancellation
 from coord._features.jobs.records import BUSY, DONE, FAILED, GIVEN_UP, RAN, RUNNING
 from coord._features.jobs.resumption import HoldState, NewLocks, RunHolds, awaits_survivor
 from coord._features.jobs.stacks import describe, stack_of, traceback_of
@@ -366,10 +366,13 @@ class JobInvocation:
         is_repeat = any(attempt.state == DONE for attempt in attempts_in(period.path, self._recorder.record))
         if period.trigger is not None and (period.explicit or is_repeat):
             return "A backfill or a repeat is not retried."
-        if self._store.now() + (period.delay(self._attempt) if is_recorded else 0.0) > period.grace_end:
+        retry_at = self._store.now() + (period.delay(self._attempt) if is_recorded else 0.0)
+        if retry_at > period.grace_end:
             return "Its grace period leaves no time for a retry."
         if not is_recorded:
             return "The run has lost the job's lock, so it may be repeated."
+        if retry_at >= period.next_start:
+            return NO_RETRY
         if period.trigger is not None:
             return "A manual run is retried only if the schedule was still waiting for that run."
         if has_item(period.name):

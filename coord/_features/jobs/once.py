@@ -285,6 +285,7 @@ class JobSettings:
         store: CoordinatorStore | None = None,
         trigger: Trigger | None = None,
         grace_end: float = math.inf,
+        next_start: float = math.inf,
     ) -> JobInvocation:
         """Validate a call's name and period key, and return its `JobInvocation`. `explicit` is true if the caller
         passed the key."""
@@ -297,6 +298,7 @@ class JobSettings:
             has_own_lock=self._lock_per_key,
             is_resumable=not function.takes("hold"),
             grace_end=grace_end,
+            next_start=next_start,
         )
         is_own_key = not explicit and (callable(self.key) or key == self.key)
         history = self._history if is_own_key else None

@@ -19,6 +19,8 @@ from coord.errors import Conflict
 #: The fields of a record that stay the same from the start of an attempt until its end.
 _IDENTITY = "state", "tries", "by", "began"
 
+NO_RETRY = "This run will not be retried, because the next run is due before the retry delay ends."
+
 
 class RunRecorder:
     """Reads and writes the records of one call of a job. All methods block until the group responds."""
@@ -55,10 +57,13 @@ class RunRecorder:
                     raise  # No other write came first, so a retry cannot help.
                 conflicted = start.update.revisions
         if start.record["state"] == FAILED:
+            delay = start.record["retry"]
+            is_retried = store.now() + delay < period.next_start
+            outlook = f"The next attempt can start in {delay:g} s." if is_retried else NO_RETRY
             store.warn(
                 f"Job {shown_job(period.name)} was interrupted {start.record['crashes']} times in "
                 f"{period.label}, most recently in {start.record['by']}. The job may be crashing its process, for "
-                f"example by running out of memory. The next attempt can start in {start.record['retry']:g} s."
+                f"example by running out of memory. {outlook}"
             )
             return RESTING
         self.record = start.record

@@ -113,6 +113,8 @@ class Period(NamedTuple):
     is_resumable: bool = False
     #: The time after which a schedule's timer starts no attempt. Only for display.
     grace_end: float = math.inf
+    #: When the schedule's next run replaces this one. Only for display.
+    next_start: float = math.inf
 
     def delay(self, tries: int) -> float:
         """Return the retry delay in seconds if attempt number `tries` fails."""

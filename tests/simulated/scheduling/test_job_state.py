@@ -189,6 +189,14 @@ def test_every_run_is_logged(single, caplog):
     assert "'slow' started" in started and "'slow' completed attempt 1 for period 'k' in 2.0" in completed
 
 
+def test_a_failure_promises_no_retry_if_the_next_run_comes_first(single, caplog):
+    single.declare(HOUR, name="replaced", work=fail, retry=HOUR)
+    single.run_through([NOON + HOUR, NOON + 2 * HOUR])
+    failures = [record.getMessage() for record in messages(caplog) if "failed" in record.getMessage()]
+    assert len(failures) == 2
+    assert all("attempt 1," in text and "This run will not be retried" in text for text in failures)
+
+
 def test_a_scheduled_failure_is_logged_once_from_the_applications_frame(single, caplog):
     caplog.set_level(logging.INFO, "coord.jobs")
     single.declare(HOUR, name="logged", work=fail, attempts=3)

@@ -10,7 +10,7 @@ import math
 from coord._consensus.machine import fields, replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._platform.logs import Log
-from coord._records.names import ELECTION, shown_lock
+from coord._records.names import WORK_PREFIXES, shown_lock
 
 _log = Log("coord.session")
 
@@ -22,21 +22,26 @@ class GateNotice:
         #: When the gate is expected to open, by this process's clock.
         self._opens_at = -math.inf
         self._has_warned = False
+        self._has_informed = False
 
     def record(self, lock: str, reply: replies.Reply, now: float) -> None:
-        """Record the reply to a request for `lock`. Log one warning for each delay."""
+        """Record the reply to a request for `lock`. Log each delay at most once per log level."""
         if reply[0] not in (replies.GRANTED, replies.WAITING, replies.DENIED):
             return  # a refusal does not show whether the gate is open
         wait = replies.gate_wait(reply)
         if now >= self._opens_at:
             self._has_warned = False
+            self._has_informed = False
         self._opens_at = now + wait / NANOSECONDS if wait else -math.inf
         if wait <= NANOSECONDS or self._has_warned:
             return
-        # Candidates wait anyway, and their leader may have kept its lock.
-        self._has_warned = not lock.startswith(ELECTION)
-        log = _log.warning if self._has_warned else _log.info
-        log("Lock %s cannot be granted yet. %s", shown_lock(lock), self.text(now))
+        if not lock.startswith(WORK_PREFIXES):
+            self._has_warned = True
+            _log.warning("Lock %s cannot be granted yet. %s", shown_lock(lock), self.text(now))
+        elif not self._has_informed:
+            # coord itself waits for these locks. A call that gives up raises an error with the same explanation.
+            self._has_informed = True
+            _log.info("Lock %s cannot be granted yet. %s", shown_lock(lock), _explanation(self.remaining(now)))
 
     def remaining(self, now: float) -> float:
         """Return the seconds for which lock grants are known to be delayed. Any thread may call this method."""
@@ -49,11 +54,15 @@ class GateNotice:
         """
         if not (seconds := self.remaining(now)):
             return ""
-        return (
-            f"The group grants no locks for about {math.ceil(seconds)} s more, until any earlier holder's lease has "
-            "ended. This is normal after the group or its database has started or recovered. Keep waiting, or retry "
-            "after that time."
-        )
+        return f"{_explanation(seconds)} Keep waiting, or retry after that time."
+
+
+def _explanation(seconds: float) -> str:
+    return (
+        f"The group grants no locks for about {math.ceil(seconds)} s more, until any earlier holder's lease has ended "
+        "and new fencing tokens are safe to use. This is normal after the group or its database has started or "
+        "recovered."
+    )
 
 
 def ttl_refusal(reply: replies.Reply) -> str:

@@ -28,6 +28,8 @@ _SHARD = "shard:"
 _PLANNER = "shards:"
 #: A lock with none of these prefixes belongs to the application.
 LOCK_PREFIXES = JOB, ELECTION, UPDATE, _SHARD
+#: The prefixes of the locks under which coord runs the application's work.
+WORK_PREFIXES = JOB, ELECTION, _SHARD
 
 #: The start of every separator that follows a job's name.
 MARKER = "/!"

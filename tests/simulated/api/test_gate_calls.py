@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Iterator
 
@@ -84,12 +85,14 @@ def test_a_job_is_not_reported_as_busy(group, node, options):
 
 
 def test_a_schedule_logs_the_wait_and_runs_after_it(group, node, caplog):
+    caplog.set_level(logging.INFO, "coord.session")
     runs, start = [], group.now
     node.schedule("sweep", 20)(lambda: runs.append(group.now))
     group.wait_until(lambda: runs, 2 * WAIT)
     assert WAIT - 2 < runs[0] - start < WAIT + 3
     logs.flush(60)
-    assert caplog.text.count("grants no locks") == 1
+    assert [record.levelname for record in caplog.records if "grants no locks" in record.getMessage()] == ["INFO"]
+    assert "Keep waiting" not in caplog.text and "fencing tokens" in caplog.text
 
 
 def test_a_refused_request_does_not_repeat_the_warning(group, node, caplog):

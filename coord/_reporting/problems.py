@@ -75,7 +75,7 @@ def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
     if facts.vacancies is None or facts.why_outdated:
         yield Unchecked("elections without a candidate", ("no candidate",))
     elif facts.lacks_old_vacancies:
-        yield Unchecked("elections without a candidate since before the last snapshot", ("no candidate",))
+        yield Unchecked("elections that lost all candidates before coord last compacted its log", ("no candidate",))
     if facts.locks is None:
         yield Unchecked("locks", ("lock wait",))
     elif not facts.counts_timeouts:

@@ -60,10 +60,15 @@ def post_fork(server, worker):
 """
 
 
-def test_a_worker_that_is_slow_to_apply_the_patches_runs_its_jobs(directory):
+@pytest.mark.parametrize(
+    "configuration",
+    [SLOW_WORKER, pytest.param("from gevent import monkey; monkey.patch_all()", marks=pytest.mark.slow)],
+    ids=["worker is slow to patch", "configuration file patches"],
+)
+def test_a_preloaded_gevent_worker_runs_its_jobs(directory, configuration):
     pytest.importorskip("gevent")
     (directory / "application.py").write_text(APPLICATION)
-    (directory / "gunicorn.conf.py").write_text(SLOW_WORKER)
+    (directory / "gunicorn.conf.py").write_text(configuration)
     command = "gunicorn --preload -kgevent -bunix:{socket} application:web"
     variables = {"HOME": str(directory), "XDG_RUNTIME_DIR": str(directory)}
     with Server(directory, *command.split(), variables=variables, cwd=directory) as server:

@@ -57,7 +57,8 @@ def test_the_check_fails_until_the_fault_is_repaired(number):
         repair(drill, fault.__name__, host)
         until(lambda: drill("check") == "yes\n", "the repair")
     finally:
-        print(drill("run", host, "tail -n 20 orders.log"))
+        for name in ("web-1", "web-2", "web-3"):  # any of them can fail the check
+            print(name, drill("run", name, "date +%s; tail -n 20 orders.log state.json | cut -c -1000"))
         revealed = drill("reveal")
     assert revealed == f"{host}: {fault.__doc__}\n"
     until(lambda: not command.parent.exists(), "the cleanup")

@@ -182,6 +182,7 @@ def drop_hook_before_snapshot(group):
 
 _NO_STORE = r"unreachable:|(?i:connection refused|cannot reach|cannot connect)"
 _VACANT = {"sign": "no candidate:", "breaks": ("lead",), "part": "elections without a candidate"}
+_VACANT_BEFORE_SNAPSHOT = _VACANT | {"part": "elections that lost all candidates"}
 _HUNG = {"sign": "lock wait:", "breaks": ("lock",), "part": "lock calls that time out"}
 
 FAULTS = {
@@ -205,7 +206,7 @@ FAULTS = {
     "postgres-down": Fault(OnPostgres, lambda group: group.server.stop(), _NO_STORE, CALLS),
     "postgres-read-only": Fault(OnPostgres, make_read_only, "writes:|unreachable:|read-only", CALLS),
     "postgres-full": Fault(OnSmallPostgres, fill_postgres, "writes:|unreachable:|No space left", CALLS),
-    "postgres-hook-dropped": Fault(OnPostgres, drop_hook_before_snapshot, **_VACANT, verdict=UNCHECKED),
+    "postgres-hook-dropped": Fault(OnPostgres, drop_hook_before_snapshot, **_VACANT_BEFORE_SNAPSHOT, verdict=UNCHECKED),
     "postgres-hung-holder": Fault(OnPostgres, marker("bc", "hung-holder"), **_HUNG),
     "etcd-down": Fault(OnEtcd, lambda group: group.etcd.servers[0].kill(), _NO_STORE, CALLS),
     "etcd-full": Fault(OnEtcd, fill_etcd, "writes:|NOSPACE", CALLS),

@@ -9,6 +9,7 @@ from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features import finishing
 from coord._features.calls.caller import Caller
+from coord._features.locks import closing
 from coord._platform import forks
 from coord._process import shutdown
 from coord._process.coordinators.lifecycle import Runs
@@ -48,3 +49,11 @@ class BaseBackend(Runs):
     def finish(self, timeout: float) -> None:
         if self._caller.has_started:
             finishing.finish(self._caller, timeout)
+
+    def signal_blocks(self) -> None:
+        if self._caller.has_started:
+            closing.signal_blocks(self._caller)
+
+    def end_blocks(self, timeout: float) -> None:
+        if self._caller.has_started:
+            closing.end_blocks(self._caller, self._caller.running_loop().clock() + timeout)

@@ -203,6 +203,14 @@ class LockRequests:
         else:
             self._cancel(request)
 
+    def refuse_queued(self, is_refused: Callable[[str], bool], error: CoordError) -> None:
+        """Withdraw the queued requests whose lock name matches, and fail them with `error`."""
+        for request in list(self._named.values()):
+            if request.state == WAITING and is_refused(request.name):
+                self._cancel(request)
+                request.error = error
+                self._announce(request, REFUSED, self._context.now)
+
     def lapse(self, request: LockRequest) -> None:
         """Like `abandon`, for a hold that is given up because its lease ran out. It counts as a lost lock."""
         if request.state == HELD:

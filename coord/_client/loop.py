@@ -132,6 +132,11 @@ class Loop:
         self._ended = ReentrantEvent()
         #: Set when the thread has ended, or when `stop` has given up waiting for it.
         self._stopped = ReentrantEvent()
+        #: A stop refuses further locks. See `coord._features.locks.closing`.
+        self.is_closing = False
+        #: Set when a stop has signalled the open blocks of locks, and at the latest when the loop has ended.
+        self.closing = ReentrantEvent()
+        self._stopped.listeners.append(self.closing.set)
         self._problem: BaseException | None = None
         self._stop_deadline: float | None = None
         #: More frames may be waiting than one loop iteration can receive.

@@ -26,6 +26,7 @@ from coord._features.jobs import schedule as schedules
 from coord._features.jobs.once import NO_KEY, JobDecorator
 from coord._features.jobs.sets.definition import ItemSchedule, SetDefinition
 from coord._features.jobs.sets.handle import ScheduleSet
+from coord._features.locks import closing
 from coord._features.locks import lock as locks
 from coord._features.locks.lock import Lock
 from coord._features.recipes.barrier import Barrier, DoubleBarrier
@@ -128,16 +129,19 @@ class Coordinator:
     def stop(self, timeout: float | timedelta | None = None) -> None:
         """Finish the running work, end the session and close all connections. Idempotent.
 
-        First, `stopping` is set for leader hooks and shard functions, and no more jobs start. A member that runs in
+        First, `stopping` is set for leader hooks and shard functions, and no more jobs start. Once that work has
+        finished, the holds of open `with` blocks and `locked` functions are marked as lost, and each lock is released
+        when its block ends. If any work remains, the session is left to expire. A member that runs in
         this process then transfers its leadership and stops. With `coord.open`, another process on the host takes over
         the member. With `voters=`, stopping the last process on a host also removes the member from the group.
 
-        timeout: how many seconds to wait for running jobs, hooks and shard functions. The call returns at most about a
+        timeout: how many seconds to wait for all of that work and those blocks. The call returns at most about a
             second after that. With None, the work gets 20 s, and closing up to 5 s more, or with `voters=` the rest of
-            the 20 s if that is longer.
+            the 20 s if that is longer. Blocks on daemon threads get at most 2 s.
 
-        Waiting calls raise an error, and later calls raise `ClosedError`. Locks that are still held are released, so
-        first stop the work that they protect. A start that is in progress is aborted, and raises `ClosedError`.
+        Waiting calls raise an error, and later calls raise `ClosedError`. Locks from `acquire()`, and those of blocks
+        that cannot continue during this call, are released, so first stop the work that they protect.
+        A start that is in progress is aborted, and raises `ClosedError`.
         """
         backend_of(self).stop(None if timeout is None else bounded_timeout(timeout))
 
@@ -192,21 +196,13 @@ class Coordinator:
         """Block until this coordinator has stopped.
 
         Returns True once another thread or a signal handler has called `stop`, and False if the coordinator is still
-        running after `timeout` seconds. A timeout of -1 waits forever, and None uses `default_timeout`.
+        running after `timeout` seconds. A timeout of -1 waits forever, and None uses `default_timeout`. Inside the
+        block of a lock, the call returns as soon as the stop starts to wait for that block.
 
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
         A handle from `coord.from_env` serves from this call on, as after `start`.
         """
-        self._caller.serving.request()
-        started, timeout = self._caller.try_start(timeout)
-        if not started:
-            return False
-        loop, seconds = self._caller.running_loop(), timeout_seconds(timeout, self.default_timeout)
-        if not loop.wait_stopped(None if seconds == float("inf") else seconds):
-            return False
-        with suppress(ClosedError):
-            loop.check()
-        return True
+        return wait_for_stop(self._caller, closing.stop_waiter(self._caller), timeout)
 
     @overload
     def transaction(
@@ -695,8 +691,8 @@ class Coordinator:
         """Decorate a function so that it runs only in the process that leads the election `name`.
 
         In all other processes a call returns None, or raises NotHeld if `otherwise` is "raise". A parameter named
-        `leadership` receives the `Leadership`. A transfer waits for running calls, and a stop waits for up to half of
-        the lock-delay. `resign` does not wait for them.
+        `leadership` receives the `Leadership`. A transfer or a stop keeps the leadership until the running calls have
+        ended. `resign` does not wait for them.
 
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
         to be elected. For a job that must run once per period, use `once` instead.
@@ -791,6 +787,21 @@ def bounded_timeout(timeout: float | timedelta) -> float:
     if not _is_number(timeout):
         raise ValueError(f"timeout={timeout!r} is invalid. Pass a number of seconds.")
     return min(max(0.0, timeout), 1e6)
+
+
+def wait_for_stop(caller: Caller, wait: closing.StopWaiter, timeout: float | timedelta | None) -> bool:
+    """Implement `Coordinator.wait`."""
+    caller.serving.request()
+    started, timeout = caller.try_start(timeout)
+    if not started:
+        return False
+    loop = caller.running_loop()
+    seconds = timeout_seconds(timeout, caller.default_timeout)
+    if not wait(loop, None if seconds == float("inf") else seconds):
+        return False
+    with suppress(ClosedError):
+        loop.check()
+    return True
 
 
 def backend_of(coordinator: Coordinator) -> Backend:

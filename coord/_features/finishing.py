@@ -1,4 +1,4 @@
-"""Finishes a coordinator's work before it stops: runs of jobs, leader hooks and shard functions."""
+"""Finishes a coordinator's work before it stops: runs of jobs, leader hooks and shard functions, then open blocks."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from coord._features.elections.candidate import Candidate
 from coord._features.elections.election import begin_close_all
 from coord._features.elections.term import Term
 from coord._features.jobs.timer import TIMER
+from coord._features.locks import closing
 from coord._features.recipes.shards.worker import WORKERS
 from coord._platform.logs import Log
 from coord._process.shutdown import STOP_SECONDS, grace_seconds
@@ -21,6 +22,10 @@ _log = Log("coord.jobs")
 
 #: Seconds for closing after the work has used up an explicit timeout. A member needs them to leave its group.
 _CLOSE_SECONDS = 1.0
+#: Seconds for which the application's own teardown waits for `leader_only` calls. It may be what ends such a call.
+_CALLS_SECONDS = 5.0
+#: When `finish` was first called. A later `stop` continues that grace period.
+_STARTED_AT: CallerVar[float | None] = CallerVar(lambda: None, per_run=True)
 #: The candidates that were closed for the stop, each with its term.
 _CLOSING: CallerVar[list[tuple[Candidate, Term | None]]] = CallerVar(list, per_run=True)
 #: Whether `begin_finishing` has been called, after which runs are rejected permanently.
@@ -47,7 +52,9 @@ def _await_drained(caller: Caller, timeout: float) -> None:
     if caller.jobs.timed_out:
         return
     loop = caller.running_loop()
-    _await_work(caller, loop.clock() + timeout)
+    deadline = loop.clock() + timeout
+    _await_work(caller, deadline)
+    closing.await_calls(caller, min(deadline, loop.clock() + _CALLS_SECONDS))
     if names := _awaited_jobs(caller):
         _log.warning(
             "%s: these jobs delayed the exit by %g s, and are still running: %s. Exit handlers run only after this "
@@ -75,7 +82,17 @@ def _signal_work(caller: Caller, *, keep_idle: bool) -> None:
     _CLOSING.get(caller).extend(begin_close_all(caller, keep_idle=keep_idle))
 
 
-def finish(caller: Caller, timeout: float) -> bool:
+def finish(caller: Caller, timeout: float) -> None:
+    """Finish the running work ahead of the application's own teardown, which can still take locks."""
+    clock = caller.running_loop().clock
+    deadline = clock() + timeout
+    if _STARTED_AT.get(caller) is None:
+        _STARTED_AT.set(caller, clock())
+    _finish_work(caller, timeout)
+    closing.await_calls(caller, min(deadline, clock() + _CALLS_SECONDS))
+
+
+def _finish_work(caller: Caller, timeout: float) -> bool:
     """Call `begin_finishing`, and wait for the running work.
 
     Returns False if work is still running after `timeout` seconds, or if the caller is part of that work. The work's
@@ -126,12 +143,18 @@ def _awaited_jobs(caller: Caller) -> str:
 
 
 def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float) -> tuple[bool, float]:
-    """Call `finish` on behalf of `stop(timeout)`. Returns its result, and the seconds left for closing.
+    """Finish the work and the open blocks for `stop(timeout)`.
+
+    Returns whether all have ended, so that the session may be closed, and the seconds left for closing.
 
     close_seconds: the time for closing if `timeout` is None and no work is running.
     """
     clock = caller.running_loop().clock
     started = clock()
-    finished = finish(caller, grace_seconds() if timeout is None else timeout)
+    earlier = _STARTED_AT.get(caller)
+    seconds = grace_seconds(0.0 if earlier is None else started - earlier) if timeout is None else timeout
+    closing.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
+    finished = _finish_work(caller, seconds)
+    finished &= closing.end_blocks(caller, started + seconds)
     total, least = (close_seconds, STOP_SECONDS) if timeout is None else (timeout, min(timeout, _CLOSE_SECONDS))
     return finished, max(least, started + total - clock())

@@ -19,11 +19,12 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
 from coord._features.calls.caller import Caller
+from coord._features.locks.closing import wait_for_update
 from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import plain
-from coord._platform.threads import Task, Waitable, attempt
+from coord._platform.threads import Bell, Task, Waitable, attempt
 from coord.errors import ClosedError, CoordError, ForkedError
 
 #: Events that one watch's callback gets before the callbacks of other watches run.
@@ -150,7 +151,8 @@ class _WatchSource:
         started, left = self._caller.try_start(-1 if seconds is None else max(0.0, seconds))
         if not started:
             return False
-        return self._caller.running_loop().wait_for(waits, predicate, None if seconds is None else left)
+        assert isinstance(waits, Bell)
+        return wait_for_update(self._caller, waits, predicate, None if seconds is None else left)
 
     def _ends_at_stop(self) -> bool:
         return (watch := self._find()) is not None and not watch.is_over

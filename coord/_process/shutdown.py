@@ -6,7 +6,8 @@ an unhandled signal. SIGTERM is handled only if the application opts in.
 An exit has two steps, which share one grace period:
 
 1. Drain: end the background work, before Python closes executors and runs the application's exit handlers.
-2. Stop: release the locks and close, in an ordinary exit handler, but not while Python waits for a child process.
+2. Stop: end the open blocks, release the locks and close. This runs in an ordinary exit handler, but not while Python
+   waits for a child process.
 """
 
 from __future__ import annotations
@@ -64,6 +65,12 @@ class Stoppable(Protocol):
     def finish(self, timeout: float) -> None:
         """Wait for the running work."""
 
+    def signal_blocks(self) -> None:
+        """Signal the open blocks of locks and refuse new ones, without blocking."""
+
+    def end_blocks(self, timeout: float) -> None:
+        """Wait for the open blocks."""
+
     def stop(self, timeout: float) -> None: ...
 
 
@@ -110,11 +117,14 @@ def is_exiting() -> bool:
     return _has_main_ended or not threading.main_thread().is_alive()
 
 
-def grace_seconds() -> float:
-    """Return how long a stop without a timeout may wait for the work, given how long the exit has already waited."""
-    if _grace_started is None:
-        return FINISH_SECONDS
-    return max(_LAST_SECONDS, _grace_started + FINISH_SECONDS - clock())
+def grace_seconds(waited: float = 0.0) -> float:
+    """Return how long a stop without a timeout may wait for the work, given how long the exit has already waited.
+
+    waited: the seconds since a plugin started the shutdown.
+    """
+    if _grace_started is not None:
+        waited = max(waited, clock() - _grace_started)
+    return max(_LAST_SECONDS, FINISH_SECONDS - waited) if waited else FINISH_SECONDS
 
 
 def prepare_for_work() -> None:
@@ -293,11 +303,21 @@ def _stop_all(**signal_arguments: object) -> None:
     if not _running():
         return
     started = _finish_all()
+    _end_blocks_by(clock() + grace_seconds())
     now = clock()
     # An unresponsive group must not use up the time that an elastic member needs to leave.
     seconds = _EXIT_SECONDS / 2 if _leaving.all() else _EXIT_SECONDS
     _stop_by(_started, now + seconds)
     _stop_by(_leaving, max(now + STOP_SECONDS, started + LEAVE_SECONDS))
+
+
+@_survives_duplicate_stop
+def _end_blocks_by(deadline: float) -> None:
+    """Wait for the blocks of all objects together, so that they do not use up the time for closing."""
+    for obj in _running():
+        obj.signal_blocks()
+    for obj in _running():
+        obj.end_blocks(max(0.0, deadline - clock()))
 
 
 @_survives_duplicate_stop

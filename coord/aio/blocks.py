@@ -8,13 +8,14 @@ id is stored, so that an abandoned coroutine or generator can still be garbage-c
 from __future__ import annotations
 
 import sys
+import threading
 from contextlib import suppress
 from inspect import CO_ASYNC_GENERATOR
 from types import FrameType
 
 from coord._features.calls.caller import Caller
 from coord._features.locks.blocks import in_tasks
-from coord._features.locks.hold import Hold, end_of, give_up
+from coord._features.locks.hold import Hold, check_granted, end_of, give_up
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 
@@ -33,6 +34,8 @@ class AsyncLockBlock:
         """Prepare a block. `caller` is the frame that awaited `__aenter__`."""
         self.handle, self._siblings = handle, siblings
         self._is_opened = self._is_interruptible = False
+        #: The id of the event loop's thread.
+        self.thread = threading.get_ident()
         owner = _owner(caller)
         self._owner = id(owner)
         #: Keeps the id from being reused.
@@ -49,6 +52,7 @@ class AsyncLockBlock:
         self.hold, self.interruption = hold, Interruption(hold.stopping)
         self._is_opened = self._is_interruptible = True
         self._siblings.append(self)
+        check_granted(hold)
 
     def abandon(self) -> None:
         """Close the block, and release its hold in the background. Idempotent."""

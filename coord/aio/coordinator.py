@@ -17,6 +17,7 @@ from coord._features.callables import Name
 from coord._features.calls.local_view import LocalView
 from coord._features.calls.status import Member, Status
 from coord._features.jobs.sets.definition import SetDefinition
+from coord._features.locks import closing
 from coord._features.signatures import AsyncDecorator, AsyncLeaderDecorator
 from coord._features.transactions import three_phase
 from coord._features.work import Wrapper
@@ -134,6 +135,7 @@ class Coordinator:
         See `coord.Coordinator.stop` for `timeout`.
         """
         started, timeout = clock(), in_seconds(timeout)
+        closing.exempt_enclosing(self._caller)
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
             seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
@@ -182,7 +184,8 @@ class Coordinator:
 
     async def wait(self, timeout: float | timedelta | None = -1) -> bool:
         """Wait until this coordinator has stopped. Returns False after `timeout` seconds; -1 waits forever."""
-        return await self._bridge.wait(partial(self.sync.wait, timeout))
+        waiter = closing.stop_waiter(self._caller)
+        return await self._bridge.wait(partial(coordinators.wait_for_stop, self._caller, waiter, timeout))
 
     # -- transactions and registers
 

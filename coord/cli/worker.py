@@ -20,6 +20,7 @@ from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
 from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
+from coord._features.locks.closing import exempt_enclosing
 from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
@@ -132,6 +133,7 @@ class _Worker:
             )
         caller.serving.request(Evidence.DEDICATED)
         caller.lifecycle.reopen()
+        exempt_enclosing(caller)  # the factory's blocks end only after the stop
         return handle if isinstance(handle, Coordinator) else handle.sync
 
     def _handle_signals(self) -> None:

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from coord._client.lease import JEOPARDY
 from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
 from coord._client.lock_request import GRANTED, WAITING
-from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import next_moment
 from coord._features.calls.transferred import record_transfer
@@ -29,6 +28,7 @@ from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of
 from coord._features.elections.term import Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.jobs.stacks import stack_of
+from coord._features.locks.closing import keep_for_calls
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import lapse, request_of, retire
 from coord._features.locks.lock import lock_delay
@@ -174,7 +174,20 @@ class Candidate:
         return self.is_served and not self._caller.serving.active
 
     def serving_changed(self) -> None:
-        self._run_locked(self._withdraw, self.term if self._is_paused else None, RESIGNED, "")
+        term = self.term if self._is_paused else None
+        if term is not None and term.elected and not term.ending:
+            term.is_paused = True
+            self._attached_loop.later(self._stop_timeout, partial(self._warn_if_calls_remain, term))
+        self._run_locked(self._withdraw, term, RESIGNED, "")
+
+    def _warn_if_calls_remain(self, term: Term) -> None:
+        if self._awaits_calls(term) and not term.is_stopped:
+            _log.warning(
+                "%s has stopped serving, but a leader_only call of election %r is still running, so no other process "
+                "can lead. Return from the function when `leadership.stopping` is set.",
+                self._attached_loop.name,
+                self.name,
+            )
 
     def unserved(self) -> list[Work]:
         if not self.wanted or not self.is_served:
@@ -266,14 +279,11 @@ class Candidate:
         return loop, term
 
     def let_calls_end(self) -> None:
-        """Before a stop, give the `leader_only` calls as long to end as work gets in a partition.
-
-        The wait is limited, because such a call may be a loop that never checks `stopping`.
-        """
+        """Before a stop, keep the lock for the running `leader_only` calls."""
         term = self.term
-        if term is None or term.ending or threading.get_ident() in calls_of(term.leadership).copy().values():
-            return
-        term.calls_deadline = self._attached_loop.clock() + request_of(term.leadership).delay / NANOSECONDS / 2
+        if term is not None and not term.finished and not term.expired:
+            term.is_stopped = True
+            keep_for_calls(self._caller, term.leadership, calls_of(term.leadership))
 
     def _wait_for_term_end(self, loop: Loop, term: Term, timeout: float) -> bool:
         """Block until the term has fully ended. Return False on timeout.
@@ -290,19 +300,21 @@ class Candidate:
         return False
 
     def has_stopped(self, term: Term | None, timeout: float, waited: float = 0.0) -> bool:
-        """Wait until the leader's work has stopped and the lock is being released. Return False on timeout.
+        """Wait until the leader's work has stopped, apart from `leader_only` calls. Return False on timeout.
 
         waited: the seconds that the caller has already waited for other work, for the log.
         """
         loop = self._loop
         if term is None or loop is None or not term.elected:
             return True
+
+        def has_stopped() -> bool:
+            return term.finished or (term.is_stopped and bool(term.ending) and not term.tasks)
+
         if self._is_called_by_work(term) or loop.engine.failure is not None:
             # Do not wait if this thread is doing the work, or if the member has stopped and the lock is lost anyway.
             return term.finished
-        if term.calls_deadline is not None:  # a stop that times out would keep the lock
-            term.calls_deadline = min(term.calls_deadline, loop.clock() + timeout / 2)
-        if self.wait_for(loop, lambda: term.finished, max(0.0, timeout)):
+        if self.wait_for(loop, has_stopped, max(0.0, timeout)):
             return True
         self._log_stuck(term, f"did not stop within {round(waited + timeout, 2):g} s, so the lock is kept", loop.name)
         return False
@@ -599,6 +611,7 @@ class Candidate:
         """Release the lock after all work has stopped."""
         if self._awaits_calls(term):
             retire(term.leadership)  # tells the `leader_only` calls to stop, and cancels the async ones
+            self.condition.notify_all()
             self._attached_loop.later(_CALLS_SECONDS, partial(self._run_locked, self._finish, term))
             return
         with self.condition:
@@ -620,20 +633,9 @@ class Candidate:
 
     def _awaits_calls(self, term: Term) -> bool:
         """Return whether the lock must be kept for running `leader_only` calls."""
-        loop = self._attached_loop
         if not calls_of(term.leadership) or term.expired or term.finished:
             return False
-        if term.calls_deadline is None:
-            return term.is_transferred and self.wanted
-        if loop.clock() < term.calls_deadline:
-            return True
-        _log.warning(
-            "%s: a leader_only call of election %r is still running at the stop, and may overlap the next leader. "
-            "Give the function a `leadership` parameter, and return when `leadership.stopping` is set.",
-            loop.name,
-            self.name,
-        )
-        return False
+        return term.is_stopped or (self.wanted and (term.is_transferred or term.is_paused))
 
     def _on_released(self, term: Term) -> None:
         """Clean up after the lock was released or lost, and campaign again if `wanted` is set."""

@@ -23,6 +23,7 @@ from coord._consensus.machine import replies
 from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
+from coord._features.locks.closing import wait_for_update
 from coord._features.locks.hold import Hold
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
@@ -234,11 +235,11 @@ class Observation:
             raise TypeError("cannot iterate over an observation that has a callback")
         while True:
             if not self._has_update_or_ended():
-                # In a forked child, `running_loop` attaches or raises ForkedError.
-                if self._caller is not None:
-                    self._caller.await_start(-1)
-                loop = self._loop if self._caller is None else self._caller.running_loop()
-                loop.wait_for(self._bell, self._has_update_or_ended, None)
+                if self._caller is None:
+                    self._loop.wait_for(self._bell, self._has_update_or_ended, None)
+                else:
+                    self._caller.await_start(-1)  # a forked child attaches here, or raises ForkedError below
+                    wait_for_update(self._caller, self._bell, self._has_update_or_ended, None)
             if self._closed:
                 raise StopIteration
             with suppress(IndexError):  # another thread may have read it

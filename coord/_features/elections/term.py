@@ -47,5 +47,7 @@ class Term:
         self.finished = False
         #: This is a forked child, and the term is the parent's.
         self.inherited = False
-        #: Until when a stop waits for the `leader_only` calls, or None.
-        self.calls_deadline: float | None = None
+        #: The coordinator is stopping.
+        self.is_stopped = False
+        #: The term has ended because the process has stopped serving.
+        self.is_paused = False

@@ -13,6 +13,7 @@ from types import FrameType
 from typing import Any
 from weakref import WeakValueDictionary
 
+from coord._features.calls.caller import caller_of
 from coord._platform.scopes import Scope
 
 
@@ -82,6 +83,19 @@ def is_open(block: LockBlock | None) -> bool:
 def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
     """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
     return [block for block in _bucket(lock).copy() if block.lock == lock and block.pid == os.getpid()]
+
+
+def of_caller(caller: object) -> list[LockBlock]:
+    """Return a coordinator's `with` blocks that have acquired their lock."""
+    found = [block for bucket in _open.copy().values() if bucket for block in bucket.copy()]
+    return [block for block in found if block.lock[0] is caller and block.hold and block.pid == os.getpid()]
+
+
+def of_caller_in_tasks(caller: object) -> list[Any]:
+    """Return a coordinator's open `async with` blocks."""
+    # Unlike `items`, `valuerefs` is safe while another thread adds a lock.
+    found = [block for siblings in in_tasks.valuerefs() for block in (siblings() or [])[:]]
+    return [block for block in found if caller_of(block.hold) is caller]
 
 
 def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:

@@ -33,11 +33,12 @@ from coord._features.calls.losses import report_loss, report_skip
 from coord._features.calls.recall import facts_in_use
 from coord._features.calls.steps import W, WaitStep, run
 from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
-from coord._features.locks import blocks
+from coord._features.locks import blocks, closing
 from coord._features.locks.held_work import guarded
 from coord._features.locks.hold import (
     GIVEN_UP,
     check_granted,
+    covered_block,
     end_of,
     give_up,
     is_held,
@@ -268,8 +269,8 @@ class Lock:
             hold = self._acquire(acquisition)
             if hold is None:
                 raise timed_out(self)
-            check_granted(hold)
             block.hold = hold
+            check_granted(hold)
             return hold
         except BaseException:
             blocks.remove(block)
@@ -287,8 +288,9 @@ class Lock:
             block = block or self._ending(caller)
             if block is not None:
                 try:
+                    was_covered = covered_block(block.hold)
                     blocks.remove(block)
-                    leave(block.hold, error)
+                    leave(block.hold, error, was_covered)
                 except BaseException:
                     block.abandon()
                     raise
@@ -487,6 +489,8 @@ class Acquisition:
         if not loop.engine.own.is_open and lock._caller.view.is_ready():
             yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
         while True:
+            if loop.is_closing:
+                closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
             request = request_of(hold)
@@ -508,6 +512,8 @@ class Acquisition:
             answered = request.notified or (yield WaitStep(waiter, deadline - loop.clock()))
             if not (answered or self._waits) and (longer := loop.engine.requests.doubtful_until - loop.clock()) > 0:
                 answered = yield WaitStep(waiter, longer)
+            if loop.is_closing:
+                closing.check_acquire(lock._caller, lock.name)
             if not answered and request.give_up():
                 if (refusal := loop.engine.own.refusal) is not None:
                     raise copy_error(refusal)

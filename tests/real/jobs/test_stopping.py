@@ -159,7 +159,7 @@ for check in lambda: gevent.wait([event]), lambda: event.ready(), lambda: event.
 
 
 @pytest.mark.parametrize("returns", [True, False])
-def test_a_stop_waits_for_a_leader_only_call_for_a_limited_time(tmp_path, caplog, returns):
+def test_a_stop_does_not_let_a_successor_overlap_a_leader_only_call(tmp_path, caplog, returns):
     settings = {"data_dir": tmp_path, "registry": None, "options": STEADY, "mode": "thread"}
     started = threading.Event()
     may_end = threading.Event()
@@ -176,11 +176,11 @@ def test_a_stop_waits_for_a_leader_only_call_for_a_limited_time(tmp_path, caplog
         call = pool.submit(until, work)
         assert started.wait(MAX_WAIT)
         successor.volunteer()
-        here.stop(MAX_WAIT)
-        until(lambda: successor.is_leader)
+        here.stop(MAX_WAIT if returns else 1)
+        until(lambda: successor.is_leader is returns)
         may_end.set()
-        assert call.result() == ("alone" if returns else "overlapped")
-        until(lambda: ("still running at the stop" in caplog.text) is not returns)
+        assert call.result() == "alone"
+        until(lambda: ("still running: a leader_only call" in caplog.text) is not returns)
 
 
 def test_a_call_that_is_skipped_on_a_pool_thread_shows_the_loss_to_its_task(run):

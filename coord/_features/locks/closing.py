@@ -1,0 +1,231 @@
+"""Ends the open blocks of locks before a stop closes the session, which would pass their locks on.
+
+The rule: a stop passes a lock on only when its block has ended or its session has expired. A `leader_only` call counts
+as a block. Each block releases its own lock, so the stop only signals, waits, and decides whether to keep the session.
+
+No mutex is used, because a signal handler may call `stop`. A block registers itself and then checks `Loop.is_closing`,
+and a stop does the reverse, so no block is missed.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from inspect import iscoroutine
+from typing import NamedTuple
+
+from coord._client.loop import Loop
+from coord._features.calls.caller import Caller, CallerVar
+from coord._features.locks import blocks
+from coord._features.locks.held_work import is_inside_work
+from coord._features.locks.hold import Hold, awaits_block, report_shown, signal_stop
+from coord._platform.logs import Log
+from coord._platform.threads import Bell, is_awaited
+from coord._records.names import UPDATE, shown_lock
+from coord.errors import ClosedError
+
+_log = Log("coord.locks")
+
+#: Seconds that a stop waits for code on a daemon thread. Python does not wait for such code, and it may never end.
+DAEMON_SECONDS = 2.0
+_POLL_SECONDS = 0.02
+#: The number of blocks that a warning names.
+_NAMED_MAX = 20
+
+StopWaiter = Callable[[Loop, float | None], bool]
+
+
+class _Running(NamedTuple):
+    """A block or a `leader_only` call that can continue while the stop waits."""
+
+    hold: Hold
+    thread: int | None
+    description: str
+
+
+@dataclass
+class _Stop:
+    """The state that all calls of `stop` share in one run of a coordinator."""
+
+    #: The holds of the blocks, and the threads of the `leader_only` calls, from which `stop` was called. The
+    #: application has thereby released these locks.
+    own_holds: set[Hold] = field(default_factory=set)
+    own_threads: set[int] = field(default_factory=set)
+    #: The running calls of each leadership that the stop has ended. See `calls_of`.
+    calls: dict[Hold, dict[object, int]] = field(default_factory=dict)
+    #: When the wait for each hold started.
+    awaited_since: dict[Hold, float] = field(default_factory=dict)
+    has_timed_out: bool = False
+
+
+_STOP: CallerVar[_Stop] = CallerVar(_Stop, per_run=True)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# For the thread that stops the coordinator.
+
+
+def exempt_enclosing(caller: Caller) -> None:
+    """Do not wait for the blocks around the running code. Call this before passing a stop to another thread."""
+    stop = _STOP.get(caller)
+    stop.own_holds.update(enclosing_holds(caller))
+    if is_inside_work():
+        stop.own_threads.add(threading.get_ident())
+
+
+def keep_for_calls(caller: Caller, leadership: Hold, calls: dict[object, int]) -> None:
+    """Count the `leader_only` calls of a leadership as blocks. Its candidate releases the lock."""
+    _STOP.get(caller).calls[leadership] = calls
+
+
+def await_calls(caller: Caller, deadline: float) -> None:
+    """Wait for the calls of `keep_for_calls`. The coordinator stays usable."""
+    loop = caller.running_loop()
+    while _should_wait(caller, list(_running_calls(caller)), deadline):
+        loop.back_off(_POLL_SECONDS)
+
+
+def signal_blocks(caller: Caller) -> None:
+    """Refuse further locks, and mark the holds of the open blocks as lost. Idempotent, and does not block."""
+    loop = caller.running_loop()
+    loop.is_closing = True
+    for block in (*_running_blocks(caller), *_running_calls(caller)):
+        _STOP.get(caller).awaited_since.setdefault(block.hold, loop.clock())
+        signal_stop(block.hold)
+    loop.closing.set()
+
+
+def end_blocks(caller: Caller, deadline: float) -> bool:
+    """Call `signal_blocks`, and wait for the blocks. Returns False if one remains, so that the session must be kept."""
+    loop = caller.running_loop()
+    stop = _STOP.get(caller)
+    signal_blocks(caller)
+    while running := [*_running_blocks(caller), *_running_calls(caller)]:
+        if not _should_wait(caller, running, deadline):
+            if not stop.has_timed_out:
+                stop.has_timed_out = True
+                _warn_about(loop, running)
+            return False
+        # A block may be waiting for another lock. A request that is in flight now is refused in a later round.
+        loop.post(partial(loop.engine.requests.refuse_queued, _is_refused, _stopping_error(caller)))
+        loop.back_off(_POLL_SECONDS)
+    return True
+
+
+def _should_wait(caller: Caller, running: list[_Running], deadline: float) -> bool:
+    loop = caller.running_loop()
+    stop = _STOP.get(caller)
+    now = loop.clock()
+    if now >= deadline or stop.has_timed_out or not loop.running or is_awaited():
+        return False
+    lasting = {thread.ident for thread in threading.enumerate() if not thread.daemon and thread.is_alive()}
+    limits = [
+        math.inf if each.thread in lasting else stop.awaited_since.setdefault(each.hold, now) + DAEMON_SECONDS
+        for each in running
+    ]
+    return now < max(limits, default=now)
+
+
+def _warn_about(loop: Loop, running: list[_Running]) -> None:
+    names = sorted({each.description for each in running})
+    if len(names) > _NAMED_MAX:
+        names[_NAMED_MAX:] = [f"{len(names) - _NAMED_MAX} more"]
+    _log.warning(
+        "%s is stopping, but this code is still running: %s. The session is kept, so other processes may have to wait "
+        "until it expires. For a faster handover, return when `hold.stopping` or `leadership.stopping` is set.",
+        loop.name,
+        ", ".join(names),
+    )
+
+
+def _running_blocks(caller: Caller) -> Iterator[_Running]:
+    loop = caller.running_loop()
+    if not loop.has_threads:
+        return  # in virtual time, the stop blocks the only thread
+    threads = {
+        block.hold: block.scope.thread.ident
+        for block in blocks.of_caller(caller)
+        if not block.scope.needs_this_thread()
+    }
+    for task in blocks.of_caller_in_tasks(caller):
+        if task.thread != threading.get_ident() and not task.interruption.loop.is_closed():
+            threads[task.hold] = task.thread
+    for hold, thread in threads.items():
+        if awaits_block(hold, loop) and hold not in _STOP.get(caller).own_holds:
+            yield _Running(hold, thread, f"a block of lock {shown_lock(hold.name)}")
+
+
+def _running_calls(caller: Caller) -> Iterator[_Running]:
+    stop = _STOP.get(caller)
+    for leadership, calls in stop.calls.copy().items():
+        for call, thread in calls.copy().items():
+            # An async call that awaits the stop is cancelled like any other.
+            is_own = thread in stop.own_threads and not iscoroutine(call)
+            if thread != threading.get_ident() and not is_own:
+                yield _Running(leadership, thread, f"a leader_only call of election {leadership.name!r}")
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# For calls inside a block. A call that ends only with the coordinator would otherwise make the stop wait for itself.
+
+
+def check_acquire(caller: Caller, lock: str) -> None:
+    """Raise ClosedError unless the lock may still be acquired during a stop."""
+    if _is_refused(lock):
+        for hold in enclosing_holds(caller):
+            report_shown(hold)
+        raise _stopping_error(caller)
+
+
+def _is_refused(lock: str) -> bool:
+    """Return whether a stop refuses the lock. An open block can still write, and `config.update` may need a lock."""
+    return not lock.startswith(UPDATE)
+
+
+def _stopping_error(caller: Caller) -> ClosedError:
+    return ClosedError(f"{caller.name!r} has been stopped, and is only waiting for its open blocks to end.")
+
+
+def enclosing_holds(caller: Caller) -> list[Hold]:
+    """Return the holds of the blocks around the running code."""
+    holds = [block.hold for block in blocks.of_caller(caller) if block.scope.is_current()]
+    return holds + [task.hold for task in blocks.of_caller_in_tasks(caller) if task.encloses_caller()]
+
+
+def stop_waiter(caller: Caller) -> StopWaiter:
+    """Return a function like `Loop.wait_stopped`, which any thread may call on behalf of the running code."""
+    holds = enclosing_holds(caller)
+    is_inside = bool(holds) or is_inside_work()
+
+    def wait(loop: Loop, seconds: float | None) -> bool:
+        if not (is_inside and loop.has_threads):
+            return loop.wait_stopped(seconds)
+        if is_closing := loop.closing.wait(seconds):
+            for hold in holds:
+                report_shown(hold)
+        return is_closing
+
+    return wait
+
+
+def wait_for_update(caller: Caller, bell: Bell, is_ready: Callable[[], bool], seconds: float | None) -> object:
+    """Wait like `Loop.wait_for`, but raise ClosedError if a stop is waiting for the block around the caller."""
+    loop = caller.running_loop()
+
+    def is_over() -> bool:
+        if is_ready():
+            return True
+        if loop.closing.is_set() and loop.running and ((holds := enclosing_holds(caller)) or is_inside_work()):
+            for hold in holds:
+                report_shown(hold)
+            raise _stopping_error(caller)
+        return False
+
+    loop.closing.listeners.append(bell.ring)
+    try:
+        return loop.wait_for(bell, is_over, seconds)
+    finally:
+        loop.closing.listeners.remove(bell.ring)

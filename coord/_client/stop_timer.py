@@ -14,7 +14,7 @@ from coord._client.lock_request import LockRequest
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord.options import Options
 
-#: Seconds that a process gets to renew its lease after a pause. Its group may have been paused too, as on a laptop.
+#: Seconds that a process gets to renew its lease after a pause, once its group has had time to elect a leader.
 _RENEWAL_SECONDS = 2.0
 #: The longest interval between two checks while renewals are overdue. A check that runs late reveals a pause.
 _CHECK_SECONDS = 0.5
@@ -28,6 +28,9 @@ class StopTimer:
         self.due = math.inf
         #: A check that is this late counts as a pause. That includes every pause that alone can exhaust a lease.
         self._pause_seconds = min(_RENEWAL_SECONDS, options.lease - options.jeopardy)
+        #: How long a pause postpones the signal. The group may have been paused too, as on a laptop. Its leader then
+        #: steps down, and the next election can start a whole timeout later.
+        self._recovery_seconds = options.election_timeout[1] + _RENEWAL_SECONDS
         self._checked_at = -math.inf
         self._resumed_at = -math.inf
         #: A hold is overdue, but this process has just resumed. Further pauses must not postpone its signal forever.
@@ -48,7 +51,7 @@ class StopTimer:
             if (on_overdue := request.on_overdue) is None or request.lease is not lease:
                 continue
             overdue_at = lease.valid_until + request.delay / NANOSECONDS / 2
-            signal_at = max(overdue_at, self._resumed_at + _RENEWAL_SECONDS)
+            signal_at = max(overdue_at, self._resumed_at + self._recovery_seconds)
             if now >= signal_at:
                 request.on_overdue = None
                 on_overdue()

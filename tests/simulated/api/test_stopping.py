@@ -123,8 +123,38 @@ def test_a_machine_that_wakes_and_renews_stops_nothing(seconds, fenced):
             assert not hold.stopping.wait(20)
 
 
+@pytest.mark.parametrize("election_timeout", [(2.5, 3), (8, 9)])
+def test_a_paused_group_gets_time_to_elect_a_leader(election_timeout):
+    options = coord.Options(election_timeout=election_timeout, session_ttl=18)
+    with Group(virtual=True, seed=11, options=options) as group:
+        leader = group.leader()
+        holds = [take(group[name], name) for name in group.names]
+        for node in group.followers():
+            group.pause(node)
+        # A queued heartbeat restarts the followers' election timers, while the resumed leader steps down.
+        group.run(2 * options.heartbeat)
+        group.pause(leader)
+        group.run(30)
+        for name in group.names:
+            group.resume(name)
+        group.run(election_timeout[0] - 0.1)
+        assert not any(hold.held() for hold in holds)
+        group.run(10)
+        assert all(hold.held() for hold in holds)
+        assert not any(hold.stopping.is_set() for hold in holds)
+
+
+def test_a_resumed_process_signals_a_known_loss_immediately(group):
+    node, other = group.followers()
+    hold = take(node)
+    group.pause(node)
+    take(other)
+    group.resume(node)
+    assert hold.stopping.wait(0.5)
+
+
 @pytest.mark.parametrize("paused_after", [0, 7, 11])
-def test_a_paused_process_that_cannot_renew_is_told_after_two_seconds(group, paused_after):
+def test_a_paused_process_that_cannot_renew_is_told_after_five_seconds(group, paused_after):
     node = group.followers()[0]
     hold = take(node)
     isolate(group, node)
@@ -132,7 +162,7 @@ def test_a_paused_process_that_cannot_renew_is_told_after_two_seconds(group, pau
     group.pause(node)
     group.run(20)
     group.resume(node)
-    assert not hold.stopping.wait(1.9)
+    assert not hold.stopping.wait(4.9)
     assert hold.stopping.wait(0.2)
 
 
@@ -140,7 +170,7 @@ def test_repeated_pauses_do_not_postpone_the_signal_again(group):
     node = group.followers()[0]
     hold = take(node)
     isolate(group, node)
-    for seconds in (16, 3):
+    for seconds in (16, 3, 3):
         assert not hold.stopping.is_set()
         group.pause(node)
         group.run(seconds)

@@ -22,6 +22,7 @@ def main() -> None:
             started.set()
             assert may_finish.wait(10)
             # Before a step that must not run twice, check that the lock is still held and has enough time left.
+            # A pause can still follow the check. lock.py shows how to reject a late write.
             hold.check(min_remaining=1.0)
             return f"report on {day}"
 

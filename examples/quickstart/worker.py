@@ -21,10 +21,12 @@ def lead(leadership):
 
 
 @here.locked("invoices")
-def write_invoice():
+def write_invoice(hold):
     number = here.config.get("invoices/last", 0) + 1
     time.sleep(0.2)  # without the lock, another worker could now take the same number
-    here.config["invoices/last"] = number
+    with here.config.transaction() as change:
+        change.require(hold)  # rejects the write of a worker that has lost the lock
+        change.put("invoices/last", number)
     log.info("wrote invoice %d", number)
 
 

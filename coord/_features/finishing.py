@@ -22,7 +22,8 @@ _log = Log("coord.jobs")
 
 #: Seconds for closing after the work has used up an explicit timeout. A member needs them to leave its group.
 _CLOSE_SECONDS = 1.0
-#: Seconds for which the application's own teardown waits for `leader_only` calls. It may be what ends such a call.
+#: Seconds for which `leader_only` calls delay the application's own teardown, and can still use locks. The wait is
+#: limited, because a later step of the shutdown may be what ends such a call.
 _CALLS_SECONDS = 5.0
 #: When `finish` was first called. A later `stop` continues that grace period.
 _STARTED_AT: CallerVar[float | None] = CallerVar(lambda: None, per_run=True)
@@ -155,6 +156,11 @@ def finish_for_stop(caller: Caller, timeout: float | None, close_seconds: float)
     seconds = grace_seconds(0.0 if earlier is None else started - earlier) if timeout is None else timeout
     closing.exempt_enclosing(caller)  # another thread may be stopping the coordinator too
     finished = _finish_work(caller, seconds)
+    closing.await_calls(caller, min(started + seconds / 2, clock() + _CALLS_SECONDS))
+    closing.refuse_locks(caller)
+    if finished:
+        begin_finishing(caller)  # another thread may have started a campaign during those waits
+        finished = _await_work(caller, started + seconds)
     finished &= closing.end_blocks(caller, started + seconds)
     total, least = (close_seconds, STOP_SECONDS) if timeout is None else (timeout, min(timeout, _CLOSE_SECONDS))
     return finished, max(least, started + total - clock())

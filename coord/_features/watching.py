@@ -24,7 +24,7 @@ from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import plain
-from coord._platform.threads import Bell, Task, Waitable, attempt
+from coord._platform.threads import Task, Waitable, attempt
 from coord.errors import ClosedError, CoordError, ForkedError
 
 #: Events that one watch's callback gets before the callbacks of other watches run.
@@ -151,7 +151,6 @@ class _WatchSource:
         started, left = self._caller.try_start(-1 if seconds is None else max(0.0, seconds))
         if not started:
             return False
-        assert isinstance(waits, Bell)
         return wait_for_update(self._caller, waits, predicate, None if seconds is None else left)
 
     def _ends_at_stop(self) -> bool:

@@ -182,6 +182,15 @@ def wait_for(waits: Waitable, predicate: Callable[[], bool], seconds: float | No
     return wait_in_slices(partial(waits.wait_for, predicate), seconds)
 
 
+def wake(waits: Waitable | None) -> None:
+    """Make the threads that wait on `waits` check their predicates."""
+    if isinstance(waits, Bell):
+        waits.ring()
+    elif isinstance(waits, threading.Condition):
+        with waits:
+            waits.notify_all()
+
+
 class Cancelled(BaseException):
     """Raised when a wait is cancelled. Blocking calls perform the same cleanup as for a KeyboardInterrupt."""
 
@@ -207,12 +216,7 @@ class Cancellation:
 
     def cancel(self) -> None:
         self._cancelled = True
-        waits = self._waits
-        if isinstance(waits, Bell):
-            waits.ring()
-        elif isinstance(waits, threading.Condition):
-            with waits:
-                waits.notify_all()
+        wake(self._waits)
 
     def wait(self, waits: Waitable, predicate: Callable[[], bool], seconds: float | None) -> object:
         self._waits = waits

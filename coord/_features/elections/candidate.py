@@ -28,7 +28,7 @@ from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of
 from coord._features.elections.term import Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
 from coord._features.jobs.stacks import stack_of
-from coord._features.locks.closing import keep_for_calls
+from coord._features.locks.closing import check_acquire, keep_for_calls
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import lapse, request_of, retire
 from coord._features.locks.lock import lock_delay
@@ -216,6 +216,9 @@ class Candidate:
             handles = ELECTIONS.get(self._caller).setdefault(self.name, [])
             if self._handle not in handles:
                 handles.append(self._handle)
+        # After the registration, so that a concurrent stop either closes this candidate or is noticed here.
+        if (loop := self._caller.loop) is not None and loop.is_closing:
+            check_acquire(self._caller, election_lock(self.name))
 
     def attach(self, loop: Loop) -> None:
         if self._loop not in (None, loop) and not self._leave_old_loop():

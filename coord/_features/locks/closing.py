@@ -23,7 +23,7 @@ from coord._features.locks import blocks
 from coord._features.locks.held_work import is_inside_work
 from coord._features.locks.hold import Hold, awaits_block, report_shown, signal_stop
 from coord._platform.logs import Log
-from coord._platform.threads import Bell, is_awaited
+from coord._platform.threads import Waitable, is_awaited, wake
 from coord._records.names import UPDATE, shown_lock
 from coord.errors import ClosedError
 
@@ -54,6 +54,8 @@ class _Stop:
     #: application has thereby released these locks.
     own_holds: set[Hold] = field(default_factory=set)
     own_threads: set[int] = field(default_factory=set)
+    #: The threads that are in `Coordinator.wait` inside a block, and so continue only after `signal_blocks`.
+    waiting_threads: set[int] = field(default_factory=set)
     #: The running calls of each leadership that the stop has ended. See `calls_of`.
     calls: dict[Hold, dict[object, int]] = field(default_factory=dict)
     #: When the wait for each hold started.
@@ -84,14 +86,20 @@ def keep_for_calls(caller: Caller, leadership: Hold, calls: dict[object, int]) -
 def await_calls(caller: Caller, deadline: float) -> None:
     """Wait for the calls of `keep_for_calls`. The coordinator stays usable."""
     loop = caller.running_loop()
-    while _should_wait(caller, list(_running_calls(caller)), deadline):
+    waiting = _STOP.get(caller).waiting_threads
+    while _should_wait(caller, [call for call in _running_calls(caller) if call.thread not in waiting], deadline):
         loop.back_off(_POLL_SECONDS)
+
+
+def refuse_locks(caller: Caller) -> None:
+    """Make further acquisitions and campaigns raise ClosedError."""
+    caller.running_loop().is_closing = True
 
 
 def signal_blocks(caller: Caller) -> None:
     """Refuse further locks, and mark the holds of the open blocks as lost. Idempotent, and does not block."""
     loop = caller.running_loop()
-    loop.is_closing = True
+    refuse_locks(caller)
     for block in (*_running_blocks(caller), *_running_calls(caller)):
         _STOP.get(caller).awaited_since.setdefault(block.hold, loop.clock())
         signal_stop(block.hold)
@@ -203,7 +211,13 @@ def stop_waiter(caller: Caller) -> StopWaiter:
     def wait(loop: Loop, seconds: float | None) -> bool:
         if not (is_inside and loop.has_threads):
             return loop.wait_stopped(seconds)
-        if is_closing := loop.closing.wait(seconds):
+        waiting = _STOP.get(caller).waiting_threads
+        try:
+            waiting.add(threading.get_ident())
+            is_closing = loop.closing.wait(seconds)
+        finally:
+            waiting.discard(threading.get_ident())
+        if is_closing:
             for hold in holds:
                 report_shown(hold)
         return is_closing
@@ -211,7 +225,7 @@ def stop_waiter(caller: Caller) -> StopWaiter:
     return wait
 
 
-def wait_for_update(caller: Caller, bell: Bell, is_ready: Callable[[], bool], seconds: float | None) -> object:
+def wait_for_update(caller: Caller, waits: Waitable, is_ready: Callable[[], bool], seconds: float | None) -> object:
     """Wait like `Loop.wait_for`, but raise ClosedError if a stop is waiting for the block around the caller."""
     loop = caller.running_loop()
 
@@ -224,8 +238,9 @@ def wait_for_update(caller: Caller, bell: Bell, is_ready: Callable[[], bool], se
             raise _stopping_error(caller)
         return False
 
-    loop.closing.listeners.append(bell.ring)
+    listener = partial(wake, waits)
+    loop.closing.listeners.append(listener)
     try:
-        return loop.wait_for(bell, is_over, seconds)
+        return loop.wait_for(waits, is_over, seconds)
     finally:
-        loop.closing.listeners.remove(bell.ring)
+        loop.closing.listeners.remove(listener)

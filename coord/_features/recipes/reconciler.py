@@ -6,6 +6,7 @@ Recipes therefore need no threads or polling, and do not depend on a caller's th
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from coord._consensus.wire.frame import may_be_same_group
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import outcome
 from coord._features.config_map import ConfigMap
+from coord._features.locks.closing import wait_for_update
 from coord._platform.logs import Log
 from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
@@ -93,7 +95,9 @@ class Reconciler:
         stopped the coordinator."""
         with self._condition:
             left = seconds_left(loop, deadline)
-            loop.wait_for(self._condition, lambda: condition() or self._ended is not None, left)
+            # A limited wait continues during a stop, so that an open block can still leave a party.
+            wait = partial(wait_for_update, self._caller) if deadline == math.inf else loop.wait_for
+            wait(self._condition, lambda: condition() or self._ended is not None, left)
             if not condition() and self._ended is not None:
                 raise copy_error(self._ended)
             return condition()

@@ -136,6 +136,10 @@ def test_each_lock_passes_on_when_its_own_block_ends(here, other, pool, gate):
     assert not is_free(other)
     with pytest.raises(coord.ClosedError), here.lock("new"):
         pytest.fail("A new block has started.")
+    with pytest.raises(coord.ClosedError):
+        here.election("new").run(id)
+    with pytest.raises(coord.ClosedError):
+        here.leader_only("other")(lambda: None)()
     gate.opened.set()
     stop.result(MAX_WAIT)
     assert is_free(other, "bare")
@@ -155,6 +159,7 @@ WAITS = {
     "wait": lambda here, hold: here.wait(),
     "async wait": lambda here, hold: asyncio.run(coord.aio.Coordinator(here).wait()),
     "lock": lambda here, hold: here.lock("taken").acquire(),
+    "barrier": lambda here, hold: here.double_barrier("barrier", 2).enter(timeout=-1),
     "watch": lambda here, hold: list(here.config.watch("keys/")),
     "observe": lambda here, hold: list(here.election("leader").observe()),
 }
@@ -186,10 +191,41 @@ def test_a_wait_outside_a_block_lasts_until_the_end_of_the_stop(here, pool, gate
     assert not here.wait(0.05)
 
 
-def test_a_wait_in_a_leader_only_call_does_not_stall_the_stop(here, pool, gate):
+def test_a_wait_in_a_leader_only_call_does_not_stall_the_stop(here, pool, gate, monkeypatch):
+    monkeypatch.setattr(finishing, "_CALLS_SECONDS", ENDLESS)
     call = pool.submit(in_leader_only, here, lambda: gate.reached.set() or here.wait())
     begin_stop(here, pool, gate).result(MAX_WAIT)
     assert call.result(MAX_WAIT) is True
+
+
+def test_a_short_leader_only_call_can_still_use_locks(here, pool, gate, monkeypatch):
+    monkeypatch.setattr(finishing, "_CALLS_SECONDS", ENDLESS)
+
+    @here.leader_only("leader")
+    def work(leadership):
+        gate.reached.set()
+        leadership.lost.wait(MAX_WAIT)
+        caller_of(here).loop.closing.wait(0.2)
+        return in_statement(here, lambda: "result")
+
+    call = pool.submit(until, work)
+    begin_stop(here, pool, gate).result(MAX_WAIT)
+    assert call.result(MAX_WAIT) == "result"
+
+
+def test_a_leader_that_was_elected_during_the_wait_for_work_is_awaited_too(here, pool, gate):
+    def lead(leadership):
+        gate.opened.set()
+        leadership.stopping.wait(MAX_WAIT)
+        return leadership.held()
+
+    earlier = here.election("earlier")
+    pool.submit(earlier.run, lambda leadership: gate())
+    assert gate.reached.wait(MAX_WAIT)
+    stop = pool.submit(here.stop, ENDLESS)
+    until(lambda: not earlier.is_leader)
+    assert here.election("late").run(lead) is True
+    stop.result(MAX_WAIT)
 
 
 def test_a_cancelled_task_keeps_its_lock_during_its_cleanup(here, other):
@@ -263,7 +299,8 @@ def test_a_stop_continues_the_grace_period_of_a_plugin(here, pool, gate, monkeyp
 
 
 @pytest.mark.parametrize("ending", ["stop", "suspend", "both"])
-def test_a_leader_only_call_keeps_the_leadership(here, other, pool, gate, ending):
+def test_a_leader_only_call_keeps_the_leadership(here, other, pool, gate, ending, monkeypatch):
+    monkeypatch.setattr(finishing, "_CALLS_SECONDS", 0)
     election = here.election("leader", lock_delay=0)
     election.on_elected(lambda leadership: leadership.stopping.wait())
     election.volunteer()

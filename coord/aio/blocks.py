@@ -18,6 +18,7 @@ from coord._features.locks.blocks import in_tasks
 from coord._features.locks.hold import Hold, check_granted, end_of, give_up
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
+from coord.aio.overruns import overrun_timer
 
 #: The methods through which another context manager enters and leaves ours.
 _DELEGATING = ("__aenter__", "__aexit__", "enter_async_context")
@@ -49,7 +50,7 @@ class AsyncLockBlock:
 
     def open(self, hold: Hold) -> None:
         """Start the block, once the lock is held."""
-        self.hold, self.interruption = hold, Interruption(hold.stopping)
+        self.hold, self.interruption = hold, Interruption(hold.stopping, overrun_timer(hold))
         self._is_opened = self._is_interruptible = True
         self._siblings.append(self)
         check_granted(hold)

@@ -19,7 +19,14 @@ from inspect import isawaitable
 from typing import Any
 
 from coord._platform.callbacks import check_callable, check_ignored, discard, is_async
-from coord._platform.event_loops import cancel_task, running_event_loop, schedule_on_loop, this_task, when_set
+from coord._platform.event_loops import (
+    OverrunTimer,
+    cancel_task,
+    running_event_loop,
+    schedule_on_loop,
+    this_task,
+    when_set,
+)
 from coord._platform.logs import Log
 from coord._platform.threads import waiting_for_task
 from coord.errors import ClosedError
@@ -163,11 +170,16 @@ def _call_for(awaitable: Any) -> Call:
 
 
 def block_on(
-    result: Any, loop: asyncio.AbstractEventLoop | None, what: str, cancel: threading.Event | None = None
+    result: Any,
+    loop: asyncio.AbstractEventLoop | None,
+    what: str,
+    cancel: threading.Event | None = None,
+    overrun: OverrunTimer | None = None,
 ) -> Any:
     """Await `result` on `loop` and block the current thread until it completes. A non-awaitable is returned unchanged.
 
     cancel: an event that cancels the awaitable when it is set.
+    overrun: reports an awaitable that keeps running after that cancellation.
 
     Raises ClosedError if there is no event loop, or if the event loop closes.
     """
@@ -179,11 +191,17 @@ def block_on(
         _hook.set((weakref.ref(this_task()), inbox))
         return await result
 
+    def stop(task: asyncio.Task[Any]) -> None:
+        cancel_task(task)
+        if overrun is not None:
+            timer = overrun(task)
+            task.add_done_callback(lambda task: timer.cancel())
+
     def start(loop: asyncio.AbstractEventLoop) -> None:
         task = loop.create_task(run(), name=f"coord {what}")
         if cancel is not None:
             # The event may be set repeatedly. A second cancellation would interrupt the task's cleanup.
-            once = [partial(cancel_task, task)]
+            once = [partial(stop, task)]
             unsubscribe = when_set(cancel, partial(schedule_on_loop, loop, lambda: once and once.pop()()))
             task.add_done_callback(lambda task: unsubscribe())
         task.add_done_callback(inbox.put)

@@ -33,6 +33,7 @@ from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import Cancellation, ReentrantEvent, waiting_for_task
 from coord.aio.bridge import Bridge, HasBridge, bridge_of, spawn, wait_for_withdrawal
 from coord.aio.callbacks import block_on
+from coord.aio.overruns import overrun_timer
 from coord.aio.subscription import AsyncFeed, Subscription
 from coord.errors import ClosedError, LeadershipLost, LockTimeout, NotHeld
 
@@ -342,7 +343,7 @@ def leader_only(
             return None
 
         async def call_as(leadership: Leadership, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
-            interruption = Interruption(lost_event(leadership))
+            interruption = Interruption(lost_event(leadership), overrun_timer(leadership))
             try:
                 with working_under(leadership):
                     result = await function.call_async(arguments, keywords, leadership=leadership)

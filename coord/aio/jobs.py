@@ -34,6 +34,7 @@ from coord._platform.event_loops import Cancellations, Interruption, outcome_of,
 from coord._platform.logs import Log
 from coord.aio.bridge import Bridge, spawn
 from coord.aio.lock import acquire
+from coord.aio.overruns import overrun_timer
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -293,7 +294,7 @@ async def _current_key(bridge: Bridge, fn: Callable[[], Any]) -> Any:
 
 async def _await_function(run: JobInvocation, hold: Hold, call: Callable[..., Awaitable[Any]]) -> Any:
     """Await the job's function. When `hold.stopping` is set, cancel the function and raise LockLost."""
-    interruption = Interruption(hold.stopping)
+    interruption = Interruption(hold.stopping, overrun_timer(hold))
     _executing[run] = weakref.ref(this_task())
     try:
         run.holds.check()  # a cancellation would take effect only at the function's first `await`

@@ -27,6 +27,7 @@ from coord._platform.interrupts import interrupt_in
 from coord.aio.bridge import Bridge
 from coord.aio.callbacks import block_on
 from coord.aio.jobs import AsyncJobDecorator, async_methods, execute, reporting_cancellation
+from coord.aio.overruns import overrun_timer
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -87,7 +88,7 @@ class AsyncSchedule(Schedule):
             run.coroutine = weakref.ref(coroutine := _catch_exit(run, awaitable, exits))
             try:
                 with run.holds.cancellable():
-                    block_on(coroutine, self._callbacks.event_loop, "schedule", hold.stopping)
+                    block_on(coroutine, self._callbacks.event_loop, "schedule", hold.stopping, overrun_timer(hold))
             except CancelledError:
                 hold.check()
                 raise

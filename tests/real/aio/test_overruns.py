@@ -1,0 +1,103 @@
+"""Every kind of work is reported once if it keeps running after its cancellation."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from unittest.mock import Mock
+
+import pytest
+
+import coord
+from aio.support import lose_session, one, run, soon
+from coord._platform import logs
+from coord.aio import overruns
+from support.waiting import MAX_WAIT
+
+
+def reports(caplog):
+    logs.flush(MAX_WAIT)
+    errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    return [text for text in errors if "is still running" in text]
+
+
+async def start(here, kind, work):
+    if kind == "locked":
+        await here.locked("mail", lock_delay=0)(work)()
+    elif kind == "once":
+        await here.once("mail", key="k", lock_delay=0)(work)()
+    elif kind == "schedule":
+        here.schedule("mail", 1, lock_delay=0)(work)
+    elif kind == "leader_only":
+        call = here.leader_only("mail", lock_delay=0)(work)
+        while not await call():
+            await asyncio.sleep(0.01)
+    elif kind == "shards":
+        here.shards("mail", count=1, lock_delay=0, stop_timeout=0.05).on_assigned(lambda shard: work())
+    elif kind == "run":
+        await here.election("mail", lock_delay=0, stop_timeout=0.05).run(lambda leadership: work())
+    else:
+        election = here.election("mail", lock_delay=0, stop_timeout=0.05)
+        election.on_elected(work)
+        election.volunteer()
+
+
+@pytest.mark.parametrize("kind", ["locked", "once", "schedule", "leader_only", "shards", "run", "on_elected"])
+def test_work_that_swallows_its_cancellation_is_reported(kind, caplog, monkeypatch):
+    monkeypatch.setattr(overruns, "_SECONDS_MIN", 0.01)
+
+    async def main():
+        async def stubborn():
+            if not started.is_set():
+                started.set()
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
+                await may_end.wait()
+                ended.set()  # a second cancellation would prevent this
+            return True
+
+        async with one() as here:
+            task = asyncio.create_task(start(here, kind, stubborn))
+            await started.wait()
+            lose_session(here)
+            try:
+                await soon(lambda: reports(caplog))
+                await asyncio.sleep(0.1)  # leaves time for a duplicate
+                (report,) = reports(caplog)
+            finally:
+                may_end.set()
+            await ended.wait()
+            with suppress(coord.LockLost):
+                await task
+        assert "mail" in report and "in stubborn" in report
+        assert "`stopping`" in report or kind in ("shards", "run", "on_elected")
+
+    started = asyncio.Event()
+    may_end = asyncio.Event()
+    ended = asyncio.Event()
+    run(main())
+
+
+def test_a_task_that_has_left_its_block_is_not_reported(caplog, monkeypatch):
+    monkeypatch.setattr(overruns, "_SECONDS_MIN", 0.01)
+
+    async def main():
+        async with one() as here:
+            with suppress(coord.LockLost):
+                async with here.lock("mail", lock_delay=0):
+                    lose_session(here)
+                    await asyncio.Event().wait()
+            await asyncio.sleep(0.05)
+
+    run(main())
+    assert not reports(caplog)
+
+
+@pytest.mark.parametrize(("lock_delay", "seconds"), [(0, 5), (30, 15)])
+def test_cleanup_gets_half_of_the_lock_delay_and_at_least_five_seconds(lock_delay, seconds):
+    async def main():
+        async with one() as here, here.lock("mail", lock_delay=lock_delay) as hold:
+            overruns.overrun_timer(hold)(task)
+
+    task = Mock()
+    run(main())
+    assert task.get_loop().call_later.call_args.args[0] == seconds

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import socket
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING
 from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
+from coord._platform.mutexes import new_rlock
 from coord.errors import ConfigurationError
 from coord.metrics.default_registry import Unset
 from coord.transports.address import Address, parse_bind
@@ -179,7 +179,7 @@ class _SharedPort:
             with suppress(OSError):  # `retry` must not wait for DNS
                 address = address._replace(host=socket.gethostbyname(address.host))
         self._serve = partial(_serve, address, health, registry, unexport)
-        self._close, self._waiting, self._lock = unexport, True, threading.RLock()
+        self._close, self._waiting, self._lock = unexport, True, new_rlock()
         try:
             self._listen()
         except ConfigurationError as error:

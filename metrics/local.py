@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import threading
 
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
+from coord._platform.mutexes import new_lock
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
 from coord.metrics.names import MemoryNameStore
@@ -21,7 +21,7 @@ class LocalSource:
     def __init__(self, group: str, name: str, reader: MetricsReader) -> None:
         self.group, self.name = group, name
         self._reader, self._totals = reader, PerNameTotals(reader, MemoryNameStore())
-        self._updating = threading.Lock()
+        self._updating = new_lock()
         self._pid = os.getpid()
 
     def catch_up(self) -> None:

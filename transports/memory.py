@@ -16,6 +16,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
+from coord._platform.mutexes import new_rlock
+from coord._platform.statements import InterruptSafeCondition
 from coord.errors import ConfigurationError
 from coord.transports.base import DOWN, GONE, PAUSED, PROCESS_PAUSED, UNREACHABLE, UP, Arrival, PeerEvent
 from coord.transports.pause_check import UNANSWERED
@@ -67,7 +69,7 @@ class MemoryNetwork:
         assert queue_frames > 0
         assert gone_delay >= 0
         #: Held by every method; a MemoryTransport sleeps on it.
-        self.lock = threading.RLock()
+        self.lock = new_rlock()
         self.dropped = dict.fromkeys(NETWORK_REASONS, 0)
         self._seed = seed
         self._faults = faults if faults is not None else LinkFaults()
@@ -328,7 +330,7 @@ class MemoryTransport:
         self._name = name
         self._clock = clock
         self._queue_frames = queue_frames
-        self._changed = threading.Condition(network.lock)
+        self._changed = InterruptSafeCondition(network.lock)
         self._peers: frozenset[str] = frozenset()
         self._up: set[str] = set()
         self._inbox: deque[Arrival] = deque()

@@ -26,6 +26,7 @@ from coord._features.calls.status import Member, Status
 from coord._platform import logs
 from coord._platform.clock import clock
 from coord._platform.interrupts import ignoring, reraise_interrupt
+from coord._platform.mutexes import new_lock
 from coord._platform.processes import this_process
 from coord._platform.spawn import PythonProcess, SpawnError
 from coord._platform.threads import ReentrantEvent, start_thread
@@ -113,10 +114,10 @@ class Helper:
         self._answered, self._over = ReentrantEvent(), ReentrantEvent()
         self._error: CoordError | None = None
         #: Held while a message is written, because several threads may call `stop`.
-        self._writing = threading.Lock()
+        self._writing = new_lock()
         #: Answers to REPORT. At most one is outstanding, so requests to a paused helper cannot fill the socket.
         self._reports: queue.SimpleQueue[list[Any]] = queue.SimpleQueue()
-        self._status_lock, self._status_pending = threading.Lock(), False
+        self._status_lock, self._status_pending = new_lock(), False
 
     def load(self, timeout: float, *, detached: bool = False) -> None:
         """Start the process and wait until it has imported coord. Raises SpawnError if it cannot run, and Unavailable

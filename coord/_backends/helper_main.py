@@ -19,6 +19,7 @@ import msgpack
 from coord._backends.helper import ENDED, FAILED, LOG, READY, REPORTED, STOP, describe, from_row, receive
 from coord._backends.host import HostMember
 from coord._backends.metric_readers import MemberReader
+from coord._platform.mutexes import new_lock
 from coord._platform.posix import os, select
 from coord._platform.processes import ProcessIdentity, open_process
 from coord._platform.signals import available
@@ -39,7 +40,7 @@ class WorkerSender(logging.Handler):
     def __init__(self, fd: int) -> None:
         super().__init__()
         self._fd = fd
-        self._writing = threading.Lock()
+        self._writing = new_lock()
 
     def send(self, *message: object) -> None:
         data = msgpack.packb(message, unicode_errors="backslashreplace")

@@ -20,6 +20,7 @@ from functools import partial
 
 from coord._platform import forks
 from coord._platform.clock import clock
+from coord._platform.mutexes import new_lock
 from coord.transports.dialer import Dialer
 from coord.transports.poller import Poller
 
@@ -47,7 +48,7 @@ class Guest:
 class _SharedThread:
     def __init__(self) -> None:
         #: Guards `poller` and `arrivals`.
-        self.lock = threading.Lock()
+        self.lock = new_lock()
         #: The poller that the thread sleeps in, or None if there is no shared thread.
         self.poller: Poller | None = None
         self.arrivals: deque[Guest] = deque()

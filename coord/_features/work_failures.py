@@ -7,7 +7,6 @@ from the absence of a newer failure. That also holds if the successor runs an ol
 from __future__ import annotations
 
 import math
-import threading
 from contextlib import suppress
 
 from coord._client.loop import Loop
@@ -17,6 +16,7 @@ from coord._features.elections.leadership import Leadership
 from coord._features.jobs.stacks import describe, traceback_of
 from coord._features.locks.hold import request_of
 from coord._platform.logs import Log
+from coord._platform.mutexes import new_lock
 from coord._platform.passwords import without_passwords
 from coord._records.job_attempts import stored_error, stored_traceback
 from coord._records.job_summary import text_in
@@ -123,7 +123,7 @@ class _Writer:
     def __init__(self) -> None:
         #: The type of the last error that was logged since a write succeeded.
         self.logged: type[CoordError] | None = None
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         self._bursts: dict[Work, WorkFailure] = {}
 
     def starts_burst(self, work: Work, failure: WorkFailure) -> bool:

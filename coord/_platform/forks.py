@@ -23,6 +23,7 @@ from typing import Generic, Protocol, TypeVar
 from coord._platform import gil
 from coord._platform.interrupts import Mutex, acquire_into
 from coord._platform.modules import imported
+from coord._platform.mutexes import new_rlock
 
 T = TypeVar("T")
 
@@ -93,7 +94,7 @@ class ForkGuard:
 
     def __init__(self) -> None:
         # Re-entrant: a signal handler may have interrupted the thread that holds it.
-        self.lock = threading.RLock()
+        self.lock = new_rlock()
         _guarded.add(self)
 
 
@@ -233,7 +234,7 @@ def _after_fork_in_child() -> None:
     _taken.clear()
     gil.forget_all()
     for guard in _guarded.all():
-        guard.lock = threading.RLock()
+        guard.lock = new_rlock()
     started = _started.all()
     _started.clear()
     errors = []

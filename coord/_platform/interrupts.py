@@ -8,7 +8,7 @@ use `ignoring`. The interrupt then takes the same path as a KeyboardInterrupt.
 
 An interrupt can also arrive between `lock.acquire()` and the following `try`, and leave the lock held forever. Code on
 the caller's thread must therefore use `with lock`, or `call_locked` if it needs a timeout. Python 3.14 has the same gap
-at the start of a `with` block, so only `call_locked` is safe there.
+at the start of a `with` block, unless the lock comes from `coord._platform.mutexes`.
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ from types import TracebackType
 from coord._platform import forks
 from coord._platform.forks import ForkGuard
 from coord._platform.interrupts import Mutex, acquire_into, ignoring, interrupt_in
+from coord._platform.mutexes import new_lock
 from coord._platform.strings import printable, printable_lines
 from coord._platform.tracebacks import application_traceback
 
@@ -177,7 +178,7 @@ class _Writer:
     def _reset(self) -> None:
         self._pid = os.getpid()
         #: Taken by the thread that starts the writing thread, and released by the writing thread when it ends.
-        self._writing = threading.Lock()
+        self._writing = new_lock()
         #: A handler holds its stream's lock while it writes. A child forked then would deadlock on that stream.
         self._handling = ForkGuard()
         self._ident = 0

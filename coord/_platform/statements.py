@@ -23,6 +23,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
 from weakref import ref
 
 from coord._platform.interrupts import reraise_interrupt
+from coord._platform.mutexes import new_rlock
 from coord._platform.scopes import calling_frame
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -177,10 +178,10 @@ def contextmanager_with_backstop(function: Callable[P, Generator[T, None, None]]
 
 
 class InterruptSafeCondition(threading.Condition):
-    """A condition whose `with` statement runs no Python code, in which a signal handler could leak the mutex."""
+    """A condition whose `with` statement skips the base class, in which a signal handler could leak the mutex."""
 
-    def __init__(self) -> None:
-        self._mutex = threading.RLock()
+    def __init__(self, mutex: threading.RLock | None = None) -> None:
+        self._mutex = new_rlock() if mutex is None else mutex
         super().__init__(self._mutex)
 
     __enter__: Any = property(attrgetter("_mutex.__enter__"))

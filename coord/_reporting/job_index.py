@@ -6,7 +6,6 @@ slow, so the result for each block of the key index is kept until a record in th
 
 from __future__ import annotations
 
-import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from functools import partial
@@ -22,6 +21,7 @@ from coord._consensus.machine.values import decode_value
 from coord._consensus.wire.owner_names import shown
 from coord._platform.gil import yield_gil
 from coord._platform.interrupts import call_locked
+from coord._platform.mutexes import new_lock
 from coord._records.job_state import (
     JobHolder,
     StoredRun,
@@ -61,7 +61,7 @@ class JobIndex:
 
     def __init__(self, store: ConfigStore) -> None:
         self._store = store
-        self._updating = threading.Lock()
+        self._updating = new_lock()
         #: By first key.
         self._blocks: dict[str, _JobBlock] = {}
         #: The steps that remain of the current scan, and the store's revision when the last complete scan started.

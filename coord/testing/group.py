@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
@@ -21,6 +20,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.pickles import publish
 from coord._member.replica import Replica, member_of
 from coord._platform.callbacks import check_ignored, check_result, check_sync
+from coord._platform.mutexes import new_rlock
 from coord.errors import CoordError
 from coord.node import Node
 from coord.options import Options, options_or_default
@@ -124,7 +124,7 @@ class Group:
         else:
             self._runtime = RealTimeRuntime(self.names, each, seed)
         self._nodes: dict[str, Node] = {}
-        self._lock = threading.RLock()
+        self._lock = new_rlock()
         self._killed: set[str] = set()
         self._paused: set[str] = set()
         self._cuts: set[Link] = set()

@@ -16,6 +16,8 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import set_backend
 from coord._member.replica import Replica
 from coord._platform.clock import clock
+from coord._platform.mutexes import new_lock
+from coord._platform.statements import InterruptSafeCondition
 from coord._process.coordinators.serving import KitMode
 from coord.errors import ClosedError, CoordError
 from coord.node import Node
@@ -46,7 +48,7 @@ class Disk:
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
         self._disk = disk if disk is not None else MemoryDisk()
-        self._lock = threading.Lock()
+        self._lock = new_lock()
 
     def image(self) -> Disk:
         """Return a copy for the next process. Later writes by the current process do not affect it."""
@@ -131,7 +133,7 @@ class GroupTransport(MemoryTransport):
     def __init__(self, network: MemoryNetwork, name: str, on_iteration: Callable[[], None]) -> None:
         super().__init__(network, name, clock)
         self._on_iteration = on_iteration
-        self._gate = threading.Condition()
+        self._gate = InterruptSafeCondition()
         self._paused = self._blocked = self._dead = False
         self._unsent: deque[tuple[str, bytes]] = deque()
 
@@ -230,7 +232,7 @@ class RealTimeRuntime:
         self.disks = {name: Disk() for name in names}
         self._members: dict[str, RealBackend] = {}
         self._started_at = clock()
-        self._changed = threading.Condition()
+        self._changed = InterruptSafeCondition()
         #: The number of loop iterations that members have run while a caller was in `wait`.
         self._iterations = 0
         self._waiting = 0

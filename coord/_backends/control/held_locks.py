@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import socket
-import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -46,6 +45,7 @@ from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket_pair
 from coord._platform.sigpipe import NO_SIGNAL
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import wait_for
 from coord._records.names import ELECTION, ELECTION_NAME_BYTES_MAX, election_lock
 from coord.errors import ConfigurationError, CoordError, LockLost, NotHeld, OutcomeUnknown, Unavailable
@@ -74,7 +74,7 @@ class CommandHolds:
         """Create an empty registry. If `directory` is set, the leases granted to commands are persisted there."""
         self._caller = caller
         self._ending = False
-        self._changed = threading.Condition()
+        self._changed = InterruptSafeCondition()
         self._all: set[_CommandHold] = set()
         self._promises = LeaseFile(directory) if directory is not None else None
 

@@ -25,6 +25,7 @@ from coord._features.coordinator import Coordinator
 from coord._platform.clock import clock
 from coord._platform.descriptors import owned_socket, owned_socket_pair
 from coord._platform.logs import blocking_logger
+from coord._platform.mutexes import new_rlock
 from coord._platform.platforms import SHUTDOWN_WAKES_READER
 from coord._platform.sigpipe import NO_SIGNAL
 from coord._platform.threads import join
@@ -67,7 +68,7 @@ class ControlServer:
         self._listener = listener
         self._closing = False
         #: Re-entrant, because a signal handler may close the server.
-        self._lock = threading.RLock()
+        self._lock = new_rlock()
         self._connections: dict[socket.socket, threading.Thread] = {}
         self._holds = CommandHolds(caller_of(node), directory)
         self._request = partial(ControlRequest, node, caller_of(node), self._holds, bind, encrypted, self._statistics)

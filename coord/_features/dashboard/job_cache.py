@@ -16,6 +16,7 @@ from coord._features.jobs.records import timestamp
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform.clock import clock
 from coord._platform.logs import Log
+from coord._platform.mutexes import new_lock
 from coord._platform.threads import ReentrantEvent, start_thread, wait_in_slices
 from coord._records.work import Work
 from coord._records.work_failure import WorkFailure
@@ -57,7 +58,7 @@ class JobCache:
     def __init__(self) -> None:
         self.listing: Listing | None = None
         self._history = HistoryCache()
-        self._lock = threading.Lock()
+        self._lock = new_lock()
         #: Set when the latest refresh has ended.
         self._ended: ReentrantEvent | None = None
         self._expires_at, self._changed_at, self._failure = -math.inf, -math.inf, ""

@@ -27,6 +27,7 @@ from coord._features.jobs.stacks import describe, stack_of, traceback_of
 from coord._features.jobs.store import CoordinatorStore
 from coord._features.jobs.threads import start_thread
 from coord._platform.logs import Log
+from coord._platform.mutexes import new_lock
 from coord._platform.strings import shortened
 from coord._platform.threads import BRIEF_WAIT_SECONDS
 from coord._records.job_attempts import ERROR_LENGTH_MAX, attempts_in
@@ -102,9 +103,9 @@ class JobInvocation:
         self._store, self._period, self._time_limit = store, period, time_limit
         self._recorder = RunRecorder(store, period, history)
         #: A cancelled task calls `finish` while `begin` may be in flight on another thread.
-        self._begin_lock = threading.Lock()
+        self._begin_lock = new_lock()
         #: Acquired permanently by the first of `finish`, `abandon` and a cancellation, which then ends the run.
-        self._end_lock = threading.Lock()
+        self._end_lock = new_lock()
         #: Set once a cancellation has been recorded.
         self._cancellation: threading.Event | None = None
         #: The thread under which `stop` sees this run, from `enter` until `finish`.

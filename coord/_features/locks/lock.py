@@ -52,6 +52,7 @@ from coord._features.locks.hold import Hold as Hold
 from coord._features.reserved_names import warn_if_reserved
 from coord._features.signatures import Decorator
 from coord._platform.clock import clock
+from coord._platform.mutexes import new_rlock
 from coord._platform.scopes import Scope, calling_frame
 from coord._platform.statements import attach, with_backstop
 from coord._platform.threads import copy_error
@@ -193,7 +194,7 @@ class Lock:
         #: Whether the application chose the name, and it has one of coord's own prefixes.
         self._may_be_reserved = False
         self._value = b""
-        self._mutex = threading.RLock()
+        self._mutex = new_rlock()
         self._pid = os.getpid()
         #: The latest hold, which may not be granted yet, and the thread or task that requested it (None for a `with`
         #: block).
@@ -382,7 +383,7 @@ class Lock:
         """
         if self._pid != os.getpid():
             # In a forked child the handle is free: its hold belongs to the parent.
-            self._mutex, self._hold, self._pid, self._unmatched_exits = threading.RLock(), None, os.getpid(), 0
+            self._mutex, self._hold, self._pid, self._unmatched_exits = new_rlock(), None, os.getpid(), 0
         if self._keep(hold, user):
             return
         busy, before = self._hold, self._user

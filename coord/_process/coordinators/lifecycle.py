@@ -18,6 +18,7 @@ from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
 from coord._platform.logs import Log
+from coord._platform.mutexes import new_rlock
 from coord._platform.threads import Bell, wait_in_slices
 from coord._process import delayed, startups, uwsgi
 from coord._process.coordinators.serving import Serving
@@ -232,7 +233,7 @@ class Lifecycle:
                 raise Unavailable(f"Another call is still stopping {self.name!r} after {timeout:g} s. Retry later.")
             act(round(max(0.0, deadline - clock()), 2))  # rounded for error messages
 
-        lock = self._locks.setdefault("start", threading.RLock())
+        lock = self._locks.setdefault("start", new_rlock())
         if not wait_in_slices(partial(call_locked, lock, act_after_stops), max(0.0, timeout)):
             raise Unavailable(f"Another call is still starting {self.name!r} after {timeout:g} s. Retry later.")
 

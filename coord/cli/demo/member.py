@@ -15,6 +15,7 @@ from typing import Any
 
 from coord._backends.control.errors import FAILED, OK
 from coord._platform.clock import clock
+from coord._platform.mutexes import new_lock
 from coord.cli.output import complain
 from coord.errors import CoordError, OutcomeUnknown
 from coord.node import Node
@@ -41,12 +42,12 @@ class DemoMember:
         self._node = Node(name, bind=peers[name], peers=peers, data_dir=directory, group="demo", registry=None)
         self._directory = directory
         self._number = first_number
-        self._stdout_lock = threading.Lock()
+        self._stdout_lock = new_lock()
         #: `_working` is set while the worker should write, and `_ending` on shutdown.
         self._working = threading.Event()
         self._ending = threading.Event()
         #: Held during each write.
-        self._write_lock = threading.Lock()
+        self._write_lock = new_lock()
 
     def run(self) -> int:
         with self._node:

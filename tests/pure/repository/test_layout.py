@@ -358,6 +358,17 @@ def test_other_packages_reach_a_server_only_through_its_interface() -> None:
     assert {name.split(".")[1] for name, path in SOURCES.items() if imports(path) & servers} == {"_process"}
 
 
+def test_no_module_creates_a_raw_mutex() -> None:
+    """An interrupt could leave it held. Use `new_lock`, `new_rlock` or `InterruptSafeCondition`."""
+    kinds = "(?:R?Lock|Condition|(?:Bounded)?Semaphore|allocate_lock)"
+    # A call, a factory that is passed by keyword, or an import that would hide both.
+    module = "(?:threading|_thread)"
+    raw = re.compile(rf"\b{module}\.{kinds}\(|= ?{module}\.{kinds}\b\(?|from {module} import .*\b{kinds}\b")
+    found = {name: len(uses) for name, path in SOURCES.items() if (uses := raw.findall(path.read_text("utf-8")))}
+    # Every request creates a `Waiter`, whose lock is a signal that no `with` statement uses.
+    assert found == {"coord._platform.mutexes": 2, "coord._platform.threads": 1}
+
+
 def test_only_the_platform_layer_locks_files() -> None:
     found = [name for name, path in SOURCES.items() if re.search(r"\.(flock|lockf)\(", path.read_text("utf-8"))]
     assert found == ["coord._platform.posix_files"]

@@ -2,7 +2,6 @@
 
 import _thread
 import logging
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -16,6 +15,8 @@ from coord._backends import extras
 from coord._features.calls.caller import caller_of
 from coord._platform import forks, logs
 from coord._platform.lazy_future import LazyFuture
+from coord._platform.mutexes import new_lock, new_rlock
+from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import Dispatcher, ReentrantEvent
 from coord.metrics import collector, local
 from coord.metrics.periodic_writer import PeriodicWriter
@@ -24,9 +25,6 @@ from support.interruptions import Interrupt, interrupt_everywhere
 from support.waiting import MAX_WAIT, until
 
 WITH_STDLIB = ("coord.", "threading", "contextlib", __name__)
-needs_atomic_with = pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="platform: this Python runs signal handlers between __enter__ and the block"
-)
 
 
 def in_other_thread(function):
@@ -184,7 +182,7 @@ def test_an_interrupted_close_of_a_metrics_writer_can_be_repeated(monkeypatch):
 def test_start_lock(tmp_path):
     here = coord.from_env(data_dir=tmp_path, registry=None)
     lifecycle = caller_of(here).lifecycle
-    lock = lifecycle._locks["start"] = threading.RLock()
+    lock = lifecycle._locks["start"] = new_rlock()
     here.stop()
     for error in interrupt_everywhere(lifecycle.reopen, WITH_STDLIB):
         assert is_free(lock), error
@@ -192,7 +190,6 @@ def test_start_lock(tmp_path):
     here.stop()
 
 
-@needs_atomic_with
 def test_import_of_a_backend(monkeypatch):
     monkeypatch.setattr(extras, "_checked", {"etcd"})
     forks.install_hooks()
@@ -205,7 +202,6 @@ def test_import_of_a_backend(monkeypatch):
         assert is_free(extras._importing.lock), error
 
 
-@needs_atomic_with
 def test_an_event_that_the_loop_sets():
     event = ReentrantEvent()
     event.set()
@@ -213,7 +209,6 @@ def test_an_event_that_the_loop_sets():
         assert is_free(event._reentrant), error
 
 
-@needs_atomic_with
 @pytest.mark.parametrize("kind", ["future", "barrier", "forked barrier"])
 def test_conditions_that_the_loop_needs(kind):
     if kind == "future":
@@ -229,3 +224,69 @@ def test_conditions_that_the_loop_needs(kind):
 
     for error in interrupt_everywhere(use, ("threading", __name__)):
         assert is_free(condition), error
+
+
+@pytest.mark.parametrize("create", [new_lock, new_rlock, InterruptSafeCondition])
+def test_a_with_statement(create):
+    mutex = create()
+
+    def use():
+        with mutex:
+            pass
+
+    for error in interrupt_everywhere(use, WITH_STDLIB):
+        assert is_free(mutex), error
+
+
+@pytest.mark.posix
+def test_real_signals_leak_no_mutex():
+    """A profile function only imitates the places at which Python runs signal handlers."""
+    source = """
+import signal
+from coord._platform.mutexes import new_lock, new_rlock
+from coord._platform.statements import InterruptSafeCondition
+
+def use(mutex):
+    signal.setitimer(signal.ITIMER_REAL, 0.0001)
+    while True:
+        with mutex:
+            pass
+
+signal.signal(signal.SIGALRM, signal.default_int_handler)
+leaks = 0
+for create in [new_lock, new_rlock, InterruptSafeCondition] * 300:
+    mutex = create()
+    try:
+        use(mutex)
+    except KeyboardInterrupt:
+        try:
+            mutex.release()
+            leaks += 1
+        except RuntimeError:
+            pass
+print(leaks)
+"""
+    assert run("-c", source) == "0\n"
+
+
+@pytest.mark.parametrize("has_gevent", [False, True])
+def test_a_wait_releases_every_level_of_a_condition(has_gevent):
+    if has_gevent:
+        pytest.importorskip("gevent")
+    source = f"""
+from coord._platform.statements import InterruptSafeCondition
+if {has_gevent}:
+    import gevent.monkey
+    gevent.monkey.patch_all()
+import threading
+
+def notify():
+    with condition:
+        condition.notify()
+
+condition = InterruptSafeCondition()
+with condition, condition:
+    threading.Thread(target=notify, daemon=True).start()
+    print(condition.wait(60))
+"""
+    assert run("-c", source) == "True\n"

@@ -233,7 +233,8 @@ class Lead:
         leadership: Leadership | Exception = elected.answer
         if isinstance(leadership, Exception):
             raise leadership
-        self._interruption, self._was_elected = Interruption(), True
+        self._interruption = Interruption(overrun=overrun_timer(leadership))
+        self._was_elected = True
         when_set(leadership.stopping, self._interruption.interrupt)
         if not may_work(leadership):
             await self.__aexit__(None, None, None)
@@ -302,7 +303,9 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncH
 
     def wait(awaitable: Awaitable[object], leadership: Leadership) -> object:
         try:
-            return block_on(awaitable, bridge.callbacks.event_loop, what, leadership.stopping)
+            return block_on(
+                awaitable, bridge.callbacks.event_loop, what, leadership.stopping, overrun_timer(leadership)
+            )
         except asyncio.CancelledError:
             if leadership.stopping.is_set():
                 return None

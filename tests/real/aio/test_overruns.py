@@ -32,11 +32,11 @@ async def start(here, kind, work):
         while not await call():
             await asyncio.sleep(0.01)
     elif kind == "shards":
-        here.shards("mail", count=1, lock_delay=0, stop_timeout=0.05).on_assigned(lambda shard: work())
+        here.shards("mail", count=1, lock_delay=0).on_assigned(lambda shard: work())
     elif kind == "run":
-        await here.election("mail", lock_delay=0, stop_timeout=0.05).run(lambda leadership: work())
+        await here.election("mail", lock_delay=0).run(lambda leadership: work())
     else:
-        election = here.election("mail", lock_delay=0, stop_timeout=0.05)
+        election = here.election("mail", lock_delay=0)
         election.on_elected(work)
         election.volunteer()
 
@@ -69,7 +69,7 @@ def test_work_that_swallows_its_cancellation_is_reported(kind, caplog, monkeypat
             with suppress(coord.LockLost):
                 await task
         assert "mail" in report and "in stubborn" in report
-        assert "`stopping`" in report or kind in ("shards", "run", "on_elected")
+        assert "`stopping`" in report
 
     started = asyncio.Event()
     may_end = asyncio.Event()

@@ -19,7 +19,7 @@ from coord._features.calls.status import Status
 from coord._features.checks import timeout_seconds
 from coord._features.cluster import Cluster
 from coord._features.config_map import ConfigMap
-from coord._features.elections import election as elections
+from coord._features.elections import decorators as elections
 from coord._features.elections.election import Election, LeaderHook
 from coord._features.jobs import once as jobs
 from coord._features.jobs import schedule as schedules

@@ -8,8 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.elections.candidate import Candidate
-from coord._features.elections.election import begin_close_all
+from coord._features.elections.candidate import Candidate, begin_close_all
 from coord._features.elections.term import Term
 from coord._features.jobs.timer import TIMER
 from coord._features.locks import closing
@@ -125,7 +124,7 @@ def _await_work(caller: Caller, deadline: float) -> bool:
     jobs = caller.jobs
     finished = True
     for candidate, term in dict(_CLOSING.get(caller)).items():
-        finished &= candidate.has_stopped(term, deadline - loop.clock())
+        finished &= candidate.stuck.await_tasks(term, deadline - loop.clock())
     for worker in WORKERS.get(caller)[:]:
         finished &= worker.wait_stopped(deadline)
     with jobs.condition:

@@ -19,7 +19,9 @@ from coord._features import guesses
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.losses import report_loss
 from coord._features.elections import election as elections
+from coord._features.elections import endings
 from coord._features.elections import leadership as leaderships
+from coord._features.elections.endings import Happened, Verdict
 from coord._features.elections.leadership import Leader, Leadership, calls_of, may_work
 from coord._features.locks.held_work import working_under
 from coord._features.locks.hold import lost_event, why_not_held
@@ -141,18 +143,18 @@ class Election:
                 (await self._bridge.running_loop()).check()
 
     async def _serve(self, fn: Callable[[Leadership], Awaitable[T]], leadership: Leadership) -> T:
-        """Await `fn` for one term. After a transfer, discard its result or exception, and raise LeadershipLost."""
+        """Await `fn` for one term. Raises LeadershipLost if the work must be repeated."""
         try:
             with working_under(leadership):
                 result: Any = fn(leadership)
                 value: T = check_result(await result if isawaitable(result) else result, "Election.run")
-            if not elections.is_being_transferred(self.sync):
+            if endings.decide(endings.ASYNC_RUN, None, elections.happened_to(self.sync)) is Verdict.ACCEPT:
                 return value
         except Exception as error:
-            if not elections.is_being_transferred(self.sync):
+            if endings.decide(endings.ASYNC_RUN, error, elections.happened_to(self.sync)) is Verdict.ACCEPT:
                 raise
             _log.warning("The leader's function for election %r stopped with %r", self.name, error)
-        raise LeadershipLost(f"Election {self.name!r} was transferred.")
+        raise LeadershipLost(f"The term in election {self.name!r} ended before its work.")
 
     async def leader(self) -> Leader | None:
         """Return the current leader, or None."""
@@ -242,7 +244,7 @@ class Lead:
         return leadership
 
     async def _exit(self, block: object, caller: object, error: BaseException | None) -> None:
-        interrupted = self._interruption.end(error)
+        happened = _end(self._interruption, error)
         self._was_resigned = not elections.is_campaigning(self._election)
         self._left.set()
         if self._interruption.loop.is_closed():
@@ -250,9 +252,9 @@ class Lead:
         try:
             await outcome_of(self._served)
         except LeadershipLost:
-            if error is None or interrupted:
+            if endings.decide(endings.LEAD, error, happened | Happened.LOSS) is Verdict.RAISE_LOSS:
                 raise
-        if interrupted:
+        if endings.decide(endings.LEAD, error, happened) is Verdict.RAISE_LOSS:
             raise LeadershipLost(
                 f"The leader of election {self._election.name!r} resigned while its work was still running."
             )
@@ -286,6 +288,11 @@ class Lead:
                 left.wait()
 
 
+def _end(interruption: Interruption, error: BaseException | None) -> Happened:
+    """End `interruption` for work that has raised `error`, and return whether coord's cancellation caused that."""
+    return Happened.CANCELLATION if interruption.end(error) else Happened.NOTHING
+
+
 def _hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
     """Wrap `fn` in a synchronous hook that is never cancelled."""
     check_callable(fn, what)
@@ -306,8 +313,9 @@ def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncH
             return block_on(
                 awaitable, bridge.callbacks.event_loop, what, leadership.stopping, overrun_timer(leadership)
             )
-        except asyncio.CancelledError:
-            if leadership.stopping.is_set():
+        except asyncio.CancelledError as error:
+            happened = Happened.CANCELLATION if leadership.stopping.is_set() else Happened.NOTHING
+            if endings.decide(endings.HOOK, error, happened) is Verdict.ACCEPT:
                 return None
         raise ClosedError(
             f"The async function passed to {what} was cancelled while this process held {leadership.name!r}, probably "
@@ -351,7 +359,7 @@ def leader_only(
                 with working_under(leadership):
                     result = await function.call_async(arguments, keywords, leadership=leadership)
             except BaseException as error:
-                if interruption.end(error):
+                if endings.decide(endings.LEADER_ONLY, error, _end(interruption, error)) is Verdict.RAISE_LOSS:
                     raise why_not_held(leadership) from None
                 raise
             finally:

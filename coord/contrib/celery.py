@@ -28,7 +28,7 @@ import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._features.elections.election import Election, leadership_of
+from coord._features.elections.election import Election, current_leadership
 from coord._features.elections.leadership import Leadership
 from coord.contrib._plugin import Handle, restartable, serve_in_background
 from coord.errors import CoordError, LeadershipLost, QuotaExceeded
@@ -147,7 +147,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]  # celery has no types
 
     @property
     def _leadership(self) -> Leadership | None:
-        return None if self._election is None else leadership_of([self._election])
+        return None if self._election is None else current_leadership(self._election)
 
     def _read(self, leadership: Leadership) -> None:
         """Load the previous leader's state, delete removed entries, and store the start time of each new entry."""

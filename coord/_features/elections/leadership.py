@@ -1,6 +1,6 @@
 """The objects that an election returns: `Leadership`, `Leader` and `Observation`.
 
-`coord._features.elections.candidate` starts and ends leadership terms, and `coord._features.locks.hold` has the
+`coord._features.elections.campaign` starts and ends leadership terms, and `coord._features.locks.hold` has the
 behaviour common to all holds.
 """
 
@@ -82,7 +82,7 @@ class Leadership(Hold):
         election: str,
         notify: Callable[[LockRequest], None],
         ended: Callable[[str], None],
-        give_up: Callable[[], None],
+        give_up: Callable[[], object],
         **arguments: Any,
     ) -> None:
         """Create a `Leadership` before its lock is requested.
@@ -165,11 +165,6 @@ def calls_of(leadership: Leadership) -> dict[object, int]:
     A call adds itself before it checks `stopping`.
     """
     return leadership._calls
-
-
-def is_clean_exit(error: BaseException, leadership: Leadership) -> bool:
-    """Return whether the work has ended with `sys.exit()` when it was asked to stop, as many main loops do."""
-    return isinstance(error, SystemExit) and leadership.stopping.is_set()
 
 
 # ---------------------------------------------------------------------------------------------------------------------

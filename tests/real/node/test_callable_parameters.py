@@ -216,8 +216,8 @@ async def async_on_jeopardy(node, fn, called):
     election.volunteer()
     await asyncio.to_thread(until, lambda: election.is_leader)
     loop = caller_of(node.sync).running_loop()
-    candidate = election.sync._candidate
-    loop.post(partial(candidate._run_locked, candidate._lease_changed, loop.engine.lease, JEOPARDY))
+    campaign = election.sync._campaign
+    loop.post(partial(campaign.run_locked, campaign._on_lease_changed, loop.engine.lease, JEOPARDY))
     await called.wait()
 
 

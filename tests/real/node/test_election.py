@@ -74,8 +74,8 @@ def test_on_stuck_abort_ends_the_process() -> None:
 RECORDED_ABORT = """
 import sys, time, coord
 from coord._features import work_failures
-from coord._features.elections import candidate
-candidate._ABORT_RECORD_SECONDS = work_failures._WRITE_SECONDS = 30  # the machine may be loaded
+from coord._features.elections import stuck
+stuck._ABORT_RECORD_SECONDS = work_failures._WRITE_SECONDS = 30  # the machine may be loaded
 with coord.open(data_dir=sys.argv[1], registry=None) as here:
     here.election("job", stop_timeout=0.1, on_stuck="abort", ttl=2).run(lambda leadership: time.sleep(60))
 """

@@ -18,7 +18,7 @@ import coord
 from cli.harness import error_line, parsed, run, run_forked, run_process
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
-from coord._features.elections.candidate import Candidate
+from coord._features.elections.campaign import Campaign
 from coord.cli.move_postgres import PostgresTarget
 from schedules.sets import check_items, store_items
 from support.node_group import STEADY
@@ -131,8 +131,10 @@ def test_a_process_or_command_that_only_reads_the_old_group_is_warned(old, caplo
 
 
 def test_a_refused_candidate_logs_once(old, caplog, monkeypatch):
-    refusals, back_off = [], Candidate._back_off
-    monkeypatch.setattr(Candidate, "_back_off", lambda self, _: refusals.append(back_off(self, 0.01)))
+    refusals = []
+    on_refused = Campaign._on_refused
+    monkeypatch.setattr("coord._features.elections.campaign._REFUSED_SECONDS", 0.01)
+    monkeypatch.setattr(Campaign, "_on_refused", lambda *arguments: refusals.append(on_refused(*arguments)))
     assert old.move().returncode == 0
     old.node.election("e").volunteer()
     until(lambda: len(refusals) > 3 and "was refused" in caplog.text, "several refusals")

@@ -11,7 +11,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.elections import candidate
+from coord._features.elections import hooks
 from coord._features.elections.candidate import ELECTIONS
 from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
@@ -20,7 +20,7 @@ from support.waiting import MAX_WAIT, until
 
 @pytest.mark.parametrize("asynchronous", [False, True])
 def test_a_hook_that_blocks_later_hooks_is_named_and_they_never_start(monkeypatch, caplog, asynchronous):
-    monkeypatch.setattr(candidate, "_BLOCKING_SECONDS", 0.1)
+    monkeypatch.setattr(hooks, "_BLOCKING_SECONDS", 0.1)
     started = []
 
     def orders(leadership):
@@ -44,7 +44,7 @@ def test_a_function_that_is_declared_after_the_election_runs_in_that_term():
     with coord.Node(registry=None) as node:
         node.on_leader(lambda leadership: first.set())
         assert first.wait(MAX_WAIT)
-        until(lambda: not ELECTIONS.get(caller_of(node))["leader"][0]._candidate.term.tasks)
+        until(lambda: not ELECTIONS.get(caller_of(node))["leader"][0].campaign.term.tasks)
         node.on_leader(lambda leadership: second.set())
         assert second.wait(MAX_WAIT)
 

@@ -147,9 +147,12 @@ def test_a_time_limit_without_stacks(here, monkeypatch):
 def test_stuck_work_without_stacks(here, monkeypatch, caplog):
     monkeypatch.delattr(sys, "_current_frames")
     term = SimpleNamespace(
-        leadership=SimpleNamespace(_calls=set()), body=SimpleNamespace(thread=threading.current_thread())
+        loop=here,
+        threads=[],
+        leadership=SimpleNamespace(name="x", _calls=set()),
+        body=SimpleNamespace(thread=threading.current_thread()),
     )
-    here.election("x")._candidate._log_stuck(term, "is stuck", "member")
+    here.election("x")._candidate.stuck._log_stacks(term, "is stuck")
     until(lambda: "The stack is unavailable" in caplog.text)
 
 

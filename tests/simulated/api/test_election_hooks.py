@@ -34,7 +34,7 @@ def test_hooks_are_called_in_order_with_a_reason(group: Group) -> None:
     election = group["a"].election("job", lock_delay=0)
     hooks = HookLog(election)
     assert election.on_elected(hooks.elected) == hooks.elected, "usable as a decorator"
-    election._candidate.elected_hooks.pop()
+    election._candidate.hooks.of_kind["on_elected"].pop()
     election.volunteer()
     group.wait_until(lambda: len(hooks.lines) == 1)
     election.resign()

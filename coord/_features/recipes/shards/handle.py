@@ -13,7 +13,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.losses import report_loss
 from coord._features.checks import check_name, check_number
-from coord._features.elections.election import check_stopping, warn_if_abort_is_late
+from coord._features.elections.stuck import check_stopping, warn_if_abort_is_late
 from coord._features.locks.lock import check_delay
 from coord._features.recipes.reconciler import seconds_left
 from coord._features.recipes.shards.ownership import Shard, ShardSettings

@@ -7,22 +7,26 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from coord._client.lock_request import NEW, SUBMITTED
+from coord._client.lock_request import NEW, SUBMITTED, LockRequest
 from coord._features.calls.caller import Caller
-from coord._features.elections.candidate import RESIGNED, Candidate, check_may_work
-from coord._features.elections.leadership import Leadership, is_clean_exit
-from coord._features.elections.term import Term
+from coord._features.elections import endings
+from coord._features.elections.campaign import Campaign, Owner, Task, Wording
+from coord._features.elections.endings import Verdict
+from coord._features.elections.hooks import HookCall
+from coord._features.elections.leadership import Leadership, may_work
+from coord._features.elections.stuck import OnStuck, StuckWork
+from coord._features.elections.term import State, Term
 from coord._features.locks.held_work import NotStarted, working_under
 from coord._features.locks.hold import request_of
-from coord._features.work import WorkCall
+from coord._features.locks.lock import lock_delay
+from coord._features.work_failures import record_failure
 from coord._platform.logs import Log
 from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord._records.names import shard_lock
 from coord._records.shard_layout import Item, Layout
 from coord._records.work import Work
-from coord.errors import LeadershipLost
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -54,7 +58,7 @@ class ShardSettings:
     name: str
     layout: Layout
     stop_timeout: float
-    on_stuck: Literal["log", "abort"] | Callable[[Any], object]
+    on_stuck: OnStuck
     lock_delay: float | None
 
 
@@ -71,149 +75,110 @@ class ItemWorker(Protocol):
     def discard(self, item: Item, candidate: ItemCandidate) -> None: ...
 
 
-@dataclass
-class _CandidateHandle:
-    name: str
-    priority: int = 0
-    failures: int = 0
-
-
-class WorkerCandidate(Candidate):
-    """A candidate that a worker controls from the loop's thread. It is not listed in `ELECTIONS`."""
-
-    _log_level = logging.DEBUG  # a worker may have hundreds
-    _answers_transfers = False
-
-    def __init__(
-        self, caller: Caller, loop: Loop, name: str, settings: ShardSettings, lock_delay: float | None
-    ) -> None:
-        stopping: dict[str, Any] = {"stop_timeout": settings.stop_timeout, "on_stuck": settings.on_stuck}
-        super().__init__(_CandidateHandle(name), caller, value=b"", lock_delay=lock_delay, ttl=None, **stopping)
-        self._loop = loop
-
-    def set_wanted(self, wanted: bool) -> None:
-        """Request the lock if `wanted` is true. Otherwise stop the work and release the lock.
-
-        Runs on the loop's thread.
-        """
-        if wanted != self.wanted:
-            self.wanted = wanted
-            self._run_locked(self._withdraw, None if wanted else self.term, RESIGNED, "")
-
-    def _unregister(self) -> None:
-        """Do nothing, because this candidate is not registered anywhere and owns no threads."""
-
-
-class ItemCandidate(WorkerCandidate):
+class ItemCandidate(Owner):
     """Holds an item's lock, and calls the worker's function repeatedly until the ownership ends."""
-
-    _start_verb = _end_verb = "owns"
-    _noun = "shard"
 
     def __init__(self, caller: Caller, loop: Loop, worker: ItemWorker, item: Item) -> None:
         settings = worker.settings
-        super().__init__(caller, loop, shard_lock(settings.name, item), settings, settings.lock_delay)
-        self._worker, self._item = worker, item
+        self._caller = caller
+        self._worker = worker
+        self._item = item
+        self._name = shard_lock(settings.name, item)
+        self._work = Work("shard", settings.name)
+        self.stuck = StuckWork(caller, self._work, settings.stop_timeout, settings.on_stuck, str(item))
+        wording = Wording(logging.DEBUG, "owns", "owns")  # a worker may have hundreds of items
+        self.campaign = Campaign(self, self._name, self.stuck, wording, loop)
+
+    def set_assigned(self, is_assigned: bool) -> None:
+        """Request the lock, or stop the work and release the lock. Runs on the loop's thread."""
+        term = self.campaign.term
+        if self.campaign.is_wanted and not is_assigned and term is not None and term.tasks:
+            self.stuck.monitor_move(term)
+        self.campaign.apply_wanted(is_assigned)
 
     def is_unanswered(self) -> bool:
         """Return whether the lock request is still waiting for the group to grant or queue it."""
-        return self.term is not None and request_of(self.term.leadership).state in (NEW, SUBMITTED)
+        term = self.campaign.term
+        return term is not None and request_of(term.leadership).state in (NEW, SUBMITTED)
 
-    def _new_leadership(self, *arguments: Any, **keywords: Any) -> Shard:
-        shard = Shard(*arguments, name=self.name, **keywords)
+    def new_leadership(self, loop: Loop, notify: Callable[[LockRequest], None], ended: Callable[[str], None]) -> Shard:
+        delay = lock_delay(self._worker.settings.lock_delay, False, loop)
+        shard = Shard(self._caller, loop, self._name, notify, ended, self._release, name=self._name, delay=delay)
         shard.item = self._item
         return shard
 
-    def _unregister(self) -> None:
+    def on_elected(self, term: Term) -> None:
+        self._start_call(term, _RETRY_SECONDS_MIN)
+
+    def on_unwanted(self) -> None:
         self._worker.discard(self._item, self)
 
     def _release(self) -> None:
-        if (term := self.term) is not None:
-            term.failed = True  # otherwise a function that always releases would be called without a pause
-            self.end_term_soon(self._attached_loop, term)
-
-    def _begin_work(self, term: Term) -> None:
-        self._start_call(term, _RETRY_SECONDS_MIN)
+        if (term := self.campaign.term) is not None:
+            # Without the backoff, a function that always releases would be called without a pause.
+            self.campaign.end_term(term, has_failed=True)
 
     def _start_call(self, term: Term, delay: float) -> None:
-        """Call the worker's function on a new thread. After the call ends, wait `delay` seconds before the next
-        call."""
-        loop = self._attached_loop
-        if term.ending:
+        """Call the worker's function on a new thread. The next call follows `delay` seconds after its end."""
+        if term.state is not State.LEADING:
             return
         if term.leadership.stopping.is_set():
             self._release()  # the function has set `stopping` itself, so no further call could work in this term
             return
         if not self._worker.may_work(request_of(term.leadership).session):
-            loop.later(_RETRY_SECONDS_MIN, partial(self._run_locked, self._start_call, term, delay))
+            term.loop.later(_RETRY_SECONDS_MIN, partial(self.campaign.run_locked, self._start_call, term, delay))
             return
-        term.tasks += 1
+        task = self.campaign.new_task(term)
         if self._worker.starter.start():
-            self._worker.starter.run(partial(self._start_thread, loop.executor(self.name), term, delay))
+            self._worker.starter.run(partial(self._start_thread, term.loop.executor(self._name), task, term, delay))
         else:
-            self._work(term, self._release_unstarted)
+            task(partial(self._release_unstarted, term.loop))
 
-    def _start_thread(self, thread: Dispatcher, term: Term, delay: float) -> None:
+    def _start_thread(self, thread: Dispatcher, task: Task, term: Term, delay: float) -> None:
         if thread.start():
-            thread.run(partial(self._work, term, partial(self._call, thread, delay)))
+            thread.run(partial(task, partial(self._call, thread, term, delay)))
         else:
             thread.close()
-            self._work(term, self._release_unstarted)
+            task(partial(self._release_unstarted, term.loop))
 
-    def _release_unstarted(self, term: Term) -> None:
+    def _release_unstarted(self, loop: Loop) -> None:
         """Release an item that got no thread, so that monitoring reports it as unowned."""
-        loop = self._attached_loop
         _log.error(
             "%s: cannot start a thread for an item of shard set %r. The item has no owner, and will be retried in "
             "%g s. %s",
-            *(loop.name, self._worker.settings.name, loop.engine.options.session_ttl, THREAD_LIMIT_REMEDY),
+            loop.name,
+            self._work.name,
+            loop.engine.options.session_ttl,
+            THREAD_LIMIT_REMEDY,
         )
         self._release()
 
-    def _call(self, thread: Dispatcher, delay: float, term: Term) -> None:
+    def _call(self, thread: Dispatcher, term: Term, delay: float) -> None:
         """Call the worker's function once, and schedule the next call. Runs on the item's thread."""
-        loop, shard = self._attached_loop, term.leadership
-        assert isinstance(shard, Shard)
+        loop = term.loop
+        shard = term.leadership
 
-        def report(error: BaseException) -> None:
-            if not is_clean_exit(error, shard) and (shard.held() or not isinstance(error, LeadershipLost)):
+        def report(error: BaseException, verdict: Verdict) -> None:
+            if verdict is Verdict.FAIL:
                 loop.engine.counters.hook_failed()
-                _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self.name)
+                _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self._name)
 
         started = loop.clock()
-        work = Work("shard", self._worker.settings.name)
-        call = WorkCall(self._caller, work, partial(check_may_work, shard), report)
+        call = HookCall(self._caller, self._work, term, endings.SHARD, partial(may_work, shard), report)
         try:
-            with suppress(NotStarted), working_under(shard):
-                call.run_hook(self._worker.function, "on_assigned", shard)
-        except BaseException as error:
-            ran = loop.clock() - started
-            delay = _delay_after(ran, delay)
-            if not is_clean_exit(error, shard):
-                self._record_failure(term, error, ran=ran, retry=delay)
-        else:
-            delay = _delay_after(loop.clock() - started, delay)
+            with suppress(NotStarted):
+                with working_under(shard):
+                    error = call.run(self._worker.function, "on_assigned")
+                ran = loop.clock() - started
+                delay = _delay_after(ran, delay)
+                if error is not None:
+                    item = str(self._item)
+                    record_failure(self._caller, loop, self._work, shard, error, ran=ran, retry=delay, item=item)
         finally:
-            if not term.ending:
+            if term.state is State.LEADING:
                 next_delay = min(2 * delay, _RETRY_SECONDS_MAX)
-                loop.later(delay, partial(self._run_locked, self._start_call, term, next_delay))
+                loop.later(delay, partial(self.campaign.run_locked, self._start_call, term, next_delay))
             thread.close()
-
-    def set_wanted(self, wanted: bool) -> None:
-        loop, term = self._attached_loop, self.term
-        if self.wanted and not wanted and term is not None and term.tasks:
-            # No caller waits for a move, so only this timer can report a function that blocks it.
-            loop.later(self._stop_timeout, partial(loop.dispatcher.run, partial(self._report_slow_stop, term)))
-        super().set_wanted(wanted)
-
-    def _report_slow_stop(self, term: Term) -> None:
-        if not term.finished and not term.expired:
-            what = f"is still running {self._stop_timeout:g} s after it was asked to stop, so the item cannot move"
-            self._log_stuck(term, what, self._attached_loop.name)
-            self._list_as_stuck(term, "the item was due to move")
-
-    def _recorded_as(self) -> tuple[Work, str]:
-        return Work("shard", self._worker.settings.name), str(self._item)
 
 
 def _delay_after(ran: float, delay: float) -> float:

@@ -5,22 +5,28 @@ Everything here runs on the loop's thread, except `_check_locks`.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from coord._client.lock_request import LockRequest
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller
-from coord._features.elections.term import Term
+from coord._features.elections.campaign import Campaign, Owner, Wording
+from coord._features.elections.leadership import Leadership
+from coord._features.elections.stuck import StuckWork
+from coord._features.elections.term import Cause, Term
 from coord._features.locks.hold import requirement
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command
-from coord._features.recipes.shards.ownership import ShardSettings, WorkerCandidate
+from coord._features.recipes.shards.ownership import ShardSettings
 from coord._features.recipes.shards.plan import plan
 from coord._platform.logs import Log
 from coord._records import shard_layout as keys
-from coord._records.names import planner_election, shard_locks_prefix
+from coord._records.names import election_lock, planner_election, shard_locks_prefix
 from coord._records.shard_layout import ITEMS_MAX, Item, Layout, StoredPlan, StoredWorker
+from coord._records.work import Work
 from coord.errors import CoordError, LeadershipLost
 
 if TYPE_CHECKING:
@@ -36,7 +42,7 @@ _STABLE_SECONDS, _STABLE_SECONDS_MAX = 3.0, 30.0
 _POLL_SECONDS = 1.0
 
 
-class Planner(WorkerCandidate):
+class Planner(Owner):
     """Writes the assignment of items to workers while it is the elected planner.
 
     Every worker has a planner, which tracks the workers even while another planner leads. A leader change therefore
@@ -45,8 +51,11 @@ class Planner(WorkerCandidate):
 
     def __init__(self, caller: Caller, loop: Loop, settings: ShardSettings, wake: Callable[[], None]) -> None:
         """Create a planner. Calling `wake` makes the worker call `next_command` again."""
-        # No lock-delay, because each write requires the leadership.
-        super().__init__(caller, loop, planner_election(settings.name), settings, 0.0)
+        self._caller = caller
+        self._loop = loop
+        self._name = planner_election(settings.name)
+        stuck = StuckWork(caller, Work("election", self._name), settings.stop_timeout, settings.on_stuck)
+        self.campaign = Campaign(self, self._name, stuck, Wording(logging.DEBUG), loop)
         self._shards, self._wake = settings.name, wake
         self._workers: Sequence[StoredWorker] = ()
         self._first_change = self._stable_at = -math.inf
@@ -58,17 +67,25 @@ class Planner(WorkerCandidate):
         #: The inputs for which the stored plan was last found to be right.
         self._settled: object = None
 
-    def _begin_work(self, term: Term) -> None:
+    def new_leadership(
+        self, loop: Loop, notify: Callable[[LockRequest], None], ended: Callable[[str], None]
+    ) -> Leadership:
+        resign = partial(self.campaign.resign, Cause.RESIGNATION)
+        # No lock-delay, because each write requires the leadership.
+        lock = election_lock(self._name)
+        return Leadership(self._caller, loop, self._name, notify, ended, resign, name=lock, delay=0)
+
+    def on_elected(self, term: Term) -> None:
         self._wake()
 
     def track(self, workers: Sequence[StoredWorker]) -> None:
         """Record the current workers."""
         if workers != self._workers:
-            now, self._workers = self._attached_loop.clock(), workers
+            now, self._workers = self._loop.clock(), workers
             if now >= self._stable_at:
                 self._first_change = now
             self._stable_at = min(now + _STABLE_SECONDS, self._first_change + _STABLE_SECONDS_MAX)
-            self._attached_loop.later(self._stable_at - now, partial(self._become_stable, self._stable_at))
+            self._loop.later(self._stable_at - now, partial(self._become_stable, self._stable_at))
 
     def _become_stable(self, due: float) -> None:
         if due == self._stable_at:
@@ -79,7 +96,7 @@ class Planner(WorkerCandidate):
         """Return the transaction that brings the plan up to date, or None if there is nothing to write now."""
         if stored is not None:
             self._free_in = None
-        if self.leadership() is None or not self._workers:
+        if self.campaign.leadership() is None or not self._workers:
             self._follow(None)
             return None
         stable = self._stable_at == -math.inf
@@ -115,7 +132,7 @@ class Planner(WorkerCandidate):
         Chunks that do not fit are left for the next transaction. This is safe because only the locks decide who owns an
         item.
         """
-        header, leadership = keys.plan_key(self._shards), self.leadership()
+        header, leadership = keys.plan_key(self._shards), self.campaign.leadership()
         try:
             if leadership is None:
                 return None
@@ -150,11 +167,11 @@ class Planner(WorkerCandidate):
             self._source = prefix, self._caller.view.follow(prefix, self._wake, self._source_failed)
 
     def _source_failed(self, error: CoordError) -> None:
-        if self._attached_loop.engine.failure is None and self.wanted:
+        if self._loop.engine.failure is None and self.campaign.is_wanted:
             _log.error(
                 "Shard set %r cannot read its items, and will retry in %g s: %s", self._shards, RELOAD_SECONDS, error
             )
-            self._attached_loop.later(RELOAD_SECONDS, self._reload)
+            self._loop.later(RELOAD_SECONDS, self._reload)
 
     def _reload(self) -> None:
         self._follow(None)
@@ -165,20 +182,20 @@ class Planner(WorkerCandidate):
 
         Starts a background check if the answer is not known yet.
         """
-        if self._free_in is not self.term and not self._checking:
+        if self._free_in is not self.campaign.term and not self._checking:
             self._checking = True
-            thread = self._attached_loop.executor(self.name)
-            thread.run(partial(self._check_locks, self.term, thread.close))
-        return self._free_in is self.term
+            thread = self._loop.executor(self._name)
+            thread.run(partial(self._check_locks, self.campaign.term, thread.close))
+        return self._free_in is self.campaign.term
 
     def _check_locks(self, term: Term | None, close: Callable[[], None]) -> None:
         """Check whether all item locks are free. Runs on a separate thread, because the queries block."""
-        loop, view, free = self._attached_loop, self._caller.view, False
+        loop, view, free = self._loop, self._caller.view, False
         try:
             locks = map(view.lock, view.lock_names(shard_locks_prefix(self._shards)))
             free = not any(lock.holders or lock.delays_left(False) for lock in locks)
         except CoordError as error:
-            if loop.engine.failure is None and self.wanted:
+            if loop.engine.failure is None and self.campaign.is_wanted:
                 _log.warning("Shard set %r cannot check its locks before assigning items: %s", self._shards, error)
         finally:
             loop.later(0.0 if free else _POLL_SECONDS, partial(self._checked, term if free else None))

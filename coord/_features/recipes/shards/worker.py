@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 
 from coord._consensus.machine import commands
 from coord._features.calls.caller import Caller, CallerVar
-from coord._features.elections.candidate import CLOSED, FOREVER
+from coord._features.checks import FOREVER
+from coord._features.elections.campaign import Campaign
+from coord._features.elections.term import Cause
 from coord._features.recipes.reconciler import RELOAD_SECONDS, Command, Reconciler
 from coord._features.recipes.shards.ownership import ItemCandidate, Shard, ShardSettings
 from coord._features.recipes.shards.planner import Planner
@@ -57,7 +59,7 @@ class Worker(Reconciler):
         #: The keys have been read, and list no other worker.
         self._is_unserved = False
         self._closed = self._batch_pending = False
-        #: The latest `Candidate.term_ended_at` of the discarded candidates.
+        #: The latest `Campaign.term_ended_at` of the discarded candidates.
         self._term_ended_at = -FOREVER
         self._workers = WORKERS.get(caller)
         self._workers.append(self)
@@ -81,22 +83,22 @@ class Worker(Reconciler):
     def discard(self, item: Item, candidate: ItemCandidate) -> None:
         """Remove a candidate that neither holds nor wants its lock. Runs on the loop's thread."""
         if self._candidates.get(item) is candidate:
-            self._term_ended_at = max(self._term_ended_at, candidate.term_ended_at)
+            self._term_ended_at = max(self._term_ended_at, candidate.campaign.term_ended_at)
             del self._candidates[item]
             self._finish_if_done()
 
     @property
     def term_ended_at(self) -> float:
         """The `next_moment` at which this worker last stopped owning an item."""
-        return max([*(one.term_ended_at for one in self._candidates.copy().values()), self._term_ended_at])
+        return max([*(one.campaign.term_ended_at for one in self._candidates.copy().values()), self._term_ended_at])
 
     def begin_close(self) -> None:
         """Deregister the worker, and signal all item functions to stop. Idempotent, and does not block."""
         self._closed = True
         # First, so that the next owners are already waiting when the locks are released.
         self._wake(self._loop)
-        for candidate in (self._planner, *self._candidates.copy().values()):
-            candidate.begin_resignation(CLOSED, "")
+        for campaign in self._campaigns():
+            campaign.resign(Cause.CLOSE)
 
     def wait_stopped(self, deadline: float) -> bool:
         """Wait for the item functions to stop after `begin_close`.
@@ -106,7 +108,7 @@ class Worker(Reconciler):
         stopped, started = True, self._loop.clock()
         for candidate in self._candidates.copy().values():
             now = self._loop.clock()
-            stopped &= candidate.has_stopped(candidate.term, deadline - now, now - started)
+            stopped &= candidate.stuck.await_tasks(candidate.campaign.term, deadline - now, now - started)
         return stopped
 
     def close(self) -> bool:
@@ -122,8 +124,11 @@ class Worker(Reconciler):
     def forget_parent(self) -> None:
         """In a forked child, drop the parent's items."""
         self._closed = True
-        for candidate in (self._planner, *self._candidates.values()):
-            candidate.forget_parent()
+        for campaign in self._campaigns():
+            campaign.forget_parent()
+
+    def _campaigns(self) -> list[Campaign]:
+        return [self._planner.campaign, *(each.campaign for each in self._candidates.copy().values())]
 
     def _advance_soon(self, loop: Loop) -> None:
         loop.post(partial(self._advance, loop))
@@ -141,7 +146,7 @@ class Worker(Reconciler):
         # A record of an older session does not count: it is about to be deleted.
         registered = (record := store.get(self._key)) is not None and record.session == session
         self._assign(session if active and registered else None)
-        self._planner.set_wanted(active)
+        self._planner.campaign.apply_wanted(active)
         command = self._planner.next_command(store, self._stored)
         replaced = self._closed and any(other._key == self._key and not other._closed for other in self._workers)
         self._idle = self._closed and (replaced or not registered)
@@ -173,7 +178,7 @@ class Worker(Reconciler):
         for item in self._next_batch(new):
             self._candidates[item] = ItemCandidate(self._caller, self._loop, self, item)
         for item, candidate in list(self._candidates.items()):
-            candidate.set_wanted(item in items)
+            candidate.set_assigned(item in items)
 
     def _next_batch(self, new: list[Item]) -> list[Item]:
         """Return the items to request now. On etcd, requests are batched so that they do not delay other writes."""

@@ -1,0 +1,446 @@
+"""Requests a lock for as long as it is wanted, and takes each resulting `Term` through its states.
+
+Elections, the items of shard sets and their planners each own a `Campaign`. Other threads record what they want and
+wait, and the loop's thread makes all transitions.
+
+A term ends permanently when the lease expires, even if the session recovers. The work stops before the lock is
+released, and the next term is not requested while a task of the previous one is running.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from coord._client.lease import JEOPARDY, Lease
+from coord._client.lease import SUSPENDED as LEASE_SUSPENDED
+from coord._client.lock_request import GRANTED, WAITING, LockRequest
+from coord._client.loop import Loop
+from coord._features.calls.losses import next_moment
+from coord._features.elections.leadership import SUSPENDED, Leadership, calls_of, may_work
+from coord._features.elections.stuck import StuckWork
+from coord._features.elections.term import Cause, Event, State, Term, wait_until
+from coord._features.locks.hold import lapse, request_of, retire
+from coord._platform.green_threads import is_gevent_patched
+from coord._platform.logs import Log
+from coord._platform.scopes import Scope
+from coord._platform.statements import InterruptSafeCondition
+from coord._platform.threads import BRIEF_WAIT_SECONDS, copy_error
+from coord.errors import CoordError, Moved, Unavailable
+
+_log = Log("coord.locks")
+
+#: Seconds that a campaign waits after a rejection, such as a full queue.
+_REFUSED_SECONDS = 1.0
+#: Seconds between checks whether the `leader_only` calls of a term have returned.
+_CALLS_SECONDS = 0.05
+#: Stands for the body of `run` or `lead` in `Term.tasks`.
+_BODY = "body"
+
+#: Calls its argument as a task of a term.
+Task = Callable[[Callable[[], None]], None]
+
+
+class Wording(NamedTuple):
+    """How the start and the end of a term are logged."""
+
+    level: int
+    start_verb: str = "elected leader of"
+    end_verb: str = "leads"
+
+
+class Owner(Protocol):
+    """Supplies the lock and the work of a campaign. All methods run on the loop's thread, and must not block."""
+
+    def new_leadership(
+        self, loop: Loop, notify: Callable[[LockRequest], None], ended: Callable[[str], None]
+    ) -> Leadership:
+        """Create the hold of the next term. See `Leadership` for the arguments."""
+
+    def may_campaign(self) -> bool:
+        """Return False to pause the campaign. Call `Campaign.reconsider` after a change. Any thread may call this."""
+        return True
+
+    def on_elected(self, term: Term) -> None:
+        """Start the work."""
+
+    def on_jeopardy(self, term: Term) -> None:
+        """Handle an unacknowledged renewal while the term is LEADING."""
+        return None
+
+    def on_stopping(self, term: Term) -> None:
+        """Handle a term that has left LEADING. This is the last chance to add a task."""
+        return None
+
+    def on_work_ended(self, term: Term) -> None:
+        """Handle a term that is about to give up its lock."""
+        return None
+
+    def on_unwanted(self) -> None:
+        """Clean up, because the lock is neither held nor wanted. Must be idempotent."""
+        return None
+
+
+class Campaign:
+    """A series of terms under one lock."""
+
+    def __init__(self, owner: Owner, name: str, stuck: StuckWork, wording: Wording, loop: Loop | None = None) -> None:
+        """Create a campaign. Without `loop`, it sends nothing until `attach`."""
+        self._owner = owner
+        self._name = name
+        self._stuck = stuck
+        self._wording = wording
+        self._reset(loop)
+
+    def _reset(self, loop: Loop | None) -> None:
+        self.loop = loop
+        #: Guards the attributes below, and the term.
+        self.condition = InterruptSafeCondition()
+        self.is_wanted = False
+        self.term: Term | None = None
+        #: The `next_moment` at which a term last left LEADING.
+        self.term_ended_at = -math.inf
+        #: The group's latest rejection.
+        self.refusal: CoordError | None = None
+        self._logged_refusal = ""
+        #: The error that stopped the member.
+        self._error: CoordError | None = None
+        self._is_backing_off = False
+        self._watcher = partial(self.run_locked, self._on_lease_changed)
+
+    def forget_parent(self) -> None:
+        """Drop the parent's state in a forked child."""
+        if (term := self.term) is not None:
+            term.apply(Event.FORKED)
+            if is_gevent_patched():
+                term.leadership.stopping.set()  # the greenlets of its work continue in the child
+        self._reset(None)
+
+    def attach(self, loop: Loop) -> bool:
+        """Use `loop` from now on. Return False if the work of a term from before a restart is still running."""
+        if self.loop not in (None, loop):
+            with self.condition:
+                if self.term is not None:
+                    return False
+                self._error = None
+                self.refusal = None
+                self._is_backing_off = False
+        self.loop = loop
+        return True
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # Requests and waits, for any thread.
+
+    def leadership(self) -> Leadership | None:
+        """Return the current leadership if new work may start under it, and None otherwise."""
+        term = self.term
+        if term is None or term.state is State.CAMPAIGNING or not may_work(term.leadership):
+            return None
+        return term.leadership
+
+    def set_wanted(self, is_wanted: bool) -> None:
+        """Record whether the lock is wanted. A request follows at the next `reconsider`."""
+        self.is_wanted = is_wanted
+
+    def resign(self, cause: Cause, successor: str = "") -> Term | None:
+        """Stop wanting the lock, without waiting. Return the term that will end."""
+        with self.condition:
+            self.is_wanted = False
+            term = self.term
+            loop = self.loop
+            if term is not None and term.state is not State.CAMPAIGNING:
+                term.leadership.stopping.set()  # immediately, so that the leader starts no new work
+            if loop is None:
+                self._owner.on_unwanted()
+            self.condition.notify_all()
+        if loop is not None:
+            loop.post(partial(self.run_locked, self._withdraw, term, cause, successor))
+        return term
+
+    def end_term(self, term: Term, *, has_failed: bool = False) -> None:
+        """End a term whose work cannot continue, and campaign again. With `has_failed`, wait `session_ttl` first."""
+        term.has_failed |= has_failed
+        term.leadership.stopping.set()  # immediately, so that `Election.run` does not reuse the term
+        term.loop.post(partial(self.run_locked, self._end_interrupted, term))
+
+    def await_answer(self, loop: Loop, seconds: float) -> None:
+        """Wait until the group has granted or queued the request, unless no request is about to be sent."""
+
+        def is_answered() -> bool:
+            if (term := self.term) is None:
+                return not self._may_request()
+            return term.state is not State.CAMPAIGNING or request_of(term.leadership).state == WAITING
+
+        with suppress(Unavailable):
+            loop.when(lambda: is_answered() or None, loop.clock() + seconds)
+
+    def enter_body(self, loop: Loop, body: Scope, seconds: float) -> Term | None:
+        """Wait for a term, and make the body of `run` or `lead` one of its tasks.
+
+        Returns None on timeout or after a resignation. Raises Moved, or the error that stopped the member.
+        """
+
+        def final_error() -> CoordError | None:
+            return self._error or (self.refusal if isinstance(self.refusal, Moved) else None)
+
+        def is_decided() -> bool:
+            term = self.term
+            leads = term is not None and term.state is State.LEADING and not term.leadership.stopping.is_set()
+            return leads or not self.is_wanted or final_error() is not None
+
+        with self.condition:
+            if not wait_until(loop, self.condition, is_decided, seconds) or not self.is_wanted:
+                return None
+            if (error := final_error()) is not None:
+                raise copy_error(error)
+            if (term := self.term) is not None:
+                term.body = body
+                term.tasks.add(_BODY)
+            return term
+
+    def leave_body(self, term: Term) -> None:
+        """Undo `enter_body`, even if that was interrupted. Idempotent."""
+        with self.condition:
+            term.body = None
+        if _BODY in term.tasks:
+            term.loop.post(partial(self.run_locked, self._on_task_ended, term, _BODY))
+
+    # ----------------------------------------------------------------------------------------------------------------
+    # On the loop's thread. The methods after `run_locked` must be called through it, or from a method of `Owner`.
+
+    def apply_wanted(self, is_wanted: bool) -> None:
+        """Request or give up the lock, for an owner that makes this decision on the loop's thread."""
+        if is_wanted != self.is_wanted:
+            self.is_wanted = is_wanted
+            self.run_locked(self._withdraw, None if is_wanted else self.term, Cause.RESIGNATION, "")
+
+    def run_locked(self, act: Callable[..., None], *arguments: Any, timeout: float = BRIEF_WAIT_SECONDS) -> None:
+        """Call `act` with the condition held, and wake the waiting threads.
+
+        If the condition is busy, retry later, because a signal handler may have interrupted its holder and be waiting
+        for this thread.
+        """
+        loop = self.loop
+        if loop is None or (arguments and isinstance(arguments[0], Term) and arguments[0].state is State.INHERITED):
+            return  # under gevent, the parent's loop and hooks continue in a forked child until they end
+        if self.condition.acquire(timeout=timeout):
+            try:
+                act(*arguments)
+            finally:
+                self.condition.notify_all()
+                self.condition.release()
+        elif loop.engine.failure is not None:
+            # The loop has stopped and runs no more timers.
+            loop.dispatcher.run(partial(self.run_locked, act, *arguments, timeout=-1))
+        else:
+            # Retries do not block, because several blocking retries would starve the loop.
+            loop.later(BRIEF_WAIT_SECONDS, partial(self.run_locked, act, *arguments, timeout=0))
+
+    def new_task(self, term: Term) -> Task:
+        """Add a task that the term waits for. It must be run exactly once, on any thread."""
+        task = object()
+        term.tasks.add(task)
+
+        def run(call: Callable[[], None]) -> None:
+            thread = threading.get_ident()
+            term.threads.append(thread)
+            try:
+                call()
+            finally:
+                term.threads.remove(thread)
+                term.loop.post(partial(self.run_locked, self._on_task_ended, term, task))
+
+        return run
+
+    def reconsider(self) -> None:
+        """Request the lock if it is wanted, or give it up if `Owner.may_campaign` has become false."""
+        is_paused = self.is_wanted and not self._owner.may_campaign()
+        self._withdraw(self.term if is_paused else None, Cause.PAUSE, "")
+
+    def _withdraw(self, term: Term | None, cause: Cause, successor: str) -> None:
+        """End `term`, but keep its place in the queue if the lock is wanted again."""
+        if term is not None and term.state is not State.CAMPAIGNING:
+            self.step_down(term, cause, successor)
+        elif term is not None and not (self.is_wanted and self._owner.may_campaign()):
+            self._abandon(term)
+        self._advance()
+
+    # -- between terms
+
+    def _may_request(self) -> bool:
+        return self.is_wanted and not self._is_backing_off and self._error is None and self._owner.may_campaign()
+
+    def _advance(self) -> None:
+        """Request the next term or clean up, unless a term is in progress."""
+        if self.term is not None or (loop := self.loop) is None:
+            return
+        if not self.is_wanted:
+            self._owner.on_unwanted()
+        elif self._may_request():
+            term = Term(loop, self.condition)
+            notify = partial(self.run_locked, self._on_response, term)
+            term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._expire, term))
+            self.term = term
+            loop.engine.requests.acquire(request_of(term.leadership))
+
+    def _on_ended(self, term: Term, backoff: float = 0.0) -> None:
+        """Forget an ENDED term, and campaign again after `backoff` seconds."""
+        self.term = None
+        self._error = term.loop.engine.failure
+        if backoff:
+            self._is_backing_off = True
+            term.loop.later(backoff, partial(self.run_locked, self._end_backoff))
+        self._advance()
+
+    def _end_backoff(self) -> None:
+        self._is_backing_off = False
+        if isinstance(self.refusal, Moved):
+            self.refusal = None  # the move may have been undone
+        self._advance()
+
+    # -- leaving CAMPAIGNING
+
+    def _on_response(self, term: Term, request: LockRequest) -> None:
+        loop = term.loop
+        if request.outcome != GRANTED:
+            self._on_refused(term, request.error)
+        elif not self.is_wanted:
+            self._abandon(term)  # a caller has resigned, and `_withdraw` has not run yet
+        elif term.apply(Event.GRANTED):
+            self._logged_refusal = ""
+            loop.engine.own.watchers.append(self._watcher)
+            _log.log(
+                self._wording.level,
+                "%s: %s %r, token %d",
+                loop.name,
+                self._wording.start_verb,
+                self._name,
+                request.token,
+                election=self._name,
+                token=request.token,
+            )
+            self._owner.on_elected(term)
+            if request.lease is not None:
+                self._on_lease_changed(request.lease, request.lease.state(loop.engine.now))
+
+    def _on_refused(self, term: Term, error: CoordError | None) -> None:
+        if not term.apply(Event.WITHDRAWN):
+            return
+        self.refusal = error
+        if term.loop.engine.failure is None and str(error) != self._logged_refusal:
+            self._logged_refusal = str(error)
+            message = "%s: the campaign for election %r was refused and will be retried: %s"
+            _log.warning(message, term.loop.name, self._name, error)
+        self._on_ended(term, _REFUSED_SECONDS)
+
+    def _abandon(self, term: Term) -> None:
+        if term.apply(Event.WITHDRAWN):
+            term.loop.engine.requests.abandon(request_of(term.leadership))
+            retire(term.leadership)
+            self._on_ended(term)
+
+    # -- leaving LEADING
+
+    def _on_lease_changed(self, lease: Lease, state: str) -> None:
+        term = self.term
+        if term is None or not term.keeps_lock or lease is not request_of(term.leadership).lease:
+            return
+        if state == LEASE_SUSPENDED:
+            self._expire(term, SUSPENDED)
+        elif state == JEOPARDY and term.state is State.LEADING:
+            self._owner.on_jeopardy(term)
+
+    def _end_interrupted(self, term: Term) -> None:
+        if term.leadership.held():
+            self.step_down(term, Cause.FAILURE)
+        elif term.may_have_tasks:
+            term.loop.engine.requests.end_if_run_out(request_of(term.leadership), term.loop.clock())
+            self._expire(term, SUSPENDED)
+
+    def step_down(self, term: Term, cause: Cause, successor: str = "") -> None:
+        """Signal the work to stop, and then release the lock to the owner `successor`, if that is waiting."""
+        if term.state is not State.LEADING:
+            return
+        term.cause = cause
+        term.successor = successor
+        self._stop_leading(term, Event.STEP_DOWN, cause.reason)
+        self._check_tasks(term)
+        # After the other causes, a caller is waiting and would notice stuck work.
+        if cause is Cause.TRANSFER:
+            self._stuck.monitor(term)
+        elif cause is Cause.PAUSE:
+            self._stuck.monitor_calls(term)
+
+    def _expire(self, term: Term, reason: str) -> None:
+        if not term.keeps_lock:
+            self._abandon(term)  # `run_locked` may have delayed the grant until after the loss
+            return
+        lapse(term.leadership, SUSPENDED)
+        if term.state is State.LEADING:
+            self._stop_leading(term, Event.EXPIRED, reason)
+        else:
+            term.apply(Event.EXPIRED)
+        self._check_tasks(term)
+        self._stuck.monitor(term)
+
+    def _stop_leading(self, term: Term, event: Event, reason: str) -> None:
+        # These come before the state, which other threads read without the condition.
+        self.term_ended_at = next_moment()
+        term.reason = reason
+        term.apply(event)
+        term.leadership.stopping.set()
+        self._owner.on_stopping(term)
+
+    # -- giving up the lock
+
+    def _on_task_ended(self, term: Term, task: object) -> None:
+        term.tasks.discard(task)
+        self._check_tasks(term)
+
+    def _check_tasks(self, term: Term) -> None:
+        if term.tasks or not term.apply(Event.TASKS_ENDED):
+            return
+        retire(term.leadership)  # sets `lost`, which cancels the async `leader_only` calls
+        if term.state is State.DRAINING:
+            self._check_calls(term)
+            return
+        self._owner.on_work_ended(term)
+        # If only the lease expired, the session may have recovered and still hold the lock.
+        term.loop.engine.requests.lapse(request_of(term.leadership))
+        self._on_lock_gone(term)
+
+    def _check_calls(self, term: Term) -> None:
+        # The application's own resignation does not wait for the calls, and neither does a failure.
+        awaits_calls = term.is_at_stop or (self.is_wanted and term.cause in (Cause.TRANSFER, Cause.PAUSE))
+        if term.state is State.DRAINING and awaits_calls and calls_of(term.leadership):
+            term.loop.later(_CALLS_SECONDS, partial(self.run_locked, self._check_calls, term))
+        elif term.apply(Event.CALLS_ENDED):
+            self._owner.on_work_ended(term)
+            done = partial(self.run_locked, self._on_released, term)
+            term.loop.engine.requests.release(request_of(term.leadership), done, term.successor)
+
+    def _on_released(self, term: Term, reply: object) -> None:
+        if term.apply(Event.RELEASED):
+            self._on_lock_gone(term)
+
+    def _on_lock_gone(self, term: Term) -> None:
+        engine = term.loop.engine
+        with suppress(ValueError):
+            engine.own.watchers.remove(self._watcher)
+        # As in the line for the start, the token keeps the rate limit from hiding a term's end.
+        _log.log(
+            self._wording.level,
+            "%s: no longer %s %r: %s (token %d)",
+            term.loop.name,
+            self._wording.end_verb,
+            self._name,
+            term.reason,
+            request_of(term.leadership).token,
+            election=self._name,
+            reason=term.reason,
+        )
+        self._on_ended(term, engine.options.session_ttl if term.has_failed else 0.0)

@@ -1,0 +1,112 @@
+"""`on_leader` and `leader_only`, whose candidates the application has no handle for."""
+
+from __future__ import annotations
+
+import threading
+from datetime import timedelta
+from typing import Any
+
+from coord._client.loop import Loop
+from coord._features.callables import Decorated
+from coord._features.calls.caller import Caller
+from coord._features.checks import check_name
+from coord._features.elections.candidate import (
+    Candidate,
+    Origin,
+    Settings,
+    candidates_for,
+    leadership_of,
+    shown_leadership,
+)
+from coord._features.elections.election import LeaderHook
+from coord._features.elections.leadership import Leadership, calls_of
+from coord._features.locks.held_work import working_under
+from coord._features.locks.lock import check_delay
+from coord._features.signatures import LeaderDecorator
+from coord._platform.callbacks import check_sync
+from coord._records.names import ELECTION_NAME_BYTES_MAX
+from coord.errors import ConfigurationError, NotHeld
+
+#: The name of the election that `on_leader` uses.
+ON_LEADER = "leader"
+#: Seconds from the first call of a `leader_only` function during which its calls wait for the result of a campaign.
+_FIRST_SECONDS = 5.0
+
+
+def on_leader(caller: Caller, fn: LeaderHook) -> LeaderHook:
+    """Implement `Coordinator.on_leader`. A coordinator's functions share one candidate, and are called in order."""
+    check_sync(fn, "on_leader")
+    shared = [each for each in candidates_for(caller, ON_LEADER) or () if each.origin is Origin.ON_LEADER]
+    candidate = shared[0] if shared else Candidate(caller, ON_LEADER, Origin.ON_LEADER, Settings())
+    candidate.add_hook("on_elected", fn)
+    candidate.volunteer()
+    return fn
+
+
+class _LeadershipFinder:
+    """Finds the leadership for the calls of one `leader_only` decorator."""
+
+    def __init__(self, caller: Caller, name: str, lock_delay: float | None) -> None:
+        self._caller = caller
+        #: Campaigns if the process has no other candidate.
+        self._own = Candidate(caller, name, Origin.LEADER_ONLY, Settings(lock_delay=lock_delay))
+        #: The run of the coordinator in which the first call was made, and until when calls wait for the election.
+        self._first_loop: Loop | None = None
+        self._waits_until = 0.0
+
+    def find(self) -> Leadership | None:
+        caller = self._caller
+        caller.start_if_waiting()
+        candidates = candidates_for(caller, self._own.name)
+        is_new = candidates is None
+        if candidates is None:
+            self._own.volunteer()
+            candidates = [self._own]
+        if caller.loop is not None and leadership_of(candidates) is None:
+            self._await_answers(candidates, is_new)
+        return shown_leadership(candidates)
+
+    def _await_answers(self, candidates: list[Candidate], is_new: bool) -> None:
+        """Wait for the result of a new campaign, or the first calls would be skipped in every process."""
+        loop = self._caller.running_loop()
+        if is_new or self._first_loop is not loop:
+            self._waits_until = loop.clock() + min(_FIRST_SECONDS, self._caller.default_timeout)
+            self._first_loop = loop
+        for candidate in candidates:
+            if (seconds := self._waits_until - loop.clock()) > 0:
+                candidate.campaign.await_answer(loop, seconds)
+
+
+def leader_only(
+    caller: Caller, name: str, *, otherwise: str = "skip", lock_delay: float | timedelta | None = None
+) -> LeaderDecorator[Any]:
+    """Implement `Coordinator.leader_only`."""
+    if otherwise not in ("skip", "raise"):
+        raise ConfigurationError(f'otherwise={otherwise!r} is invalid. Pass "skip" or "raise".')
+    name = check_name(name, "election", ELECTION_NAME_BYTES_MAX)
+    finder = _LeadershipFinder(caller, name, check_delay(lock_delay))
+
+    def decorate(fn: Any) -> Any:
+        decorated = Decorated(fn, "leader_only", ("leadership",), name)
+
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            decorated.prepare(arguments, keywords)
+            leadership = finder.find()
+            if leadership is not None:
+                this_call = object()
+                try:
+                    calls_of(leadership)[this_call] = threading.get_ident()
+                    if not leadership.stopping.is_set():
+                        with working_under(leadership):
+                            return decorated.call(arguments, keywords, leadership=leadership)
+                finally:
+                    calls_of(leadership).pop(this_call, None)
+            if caller.loop is not None:
+                caller.running_loop().check()
+            if otherwise == "raise":
+                raise NotHeld(f"{caller.name!r} does not lead election {name!r}, so {decorated.label} was not called.")
+            return None
+
+        return decorated.wrap(call)
+
+    return decorate

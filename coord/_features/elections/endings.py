@@ -1,0 +1,95 @@
+"""Decides what the end of a leader's work means. docs/reference/lock-details.md has the same rules as a table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, Flag, auto
+
+from coord._features.calls.losses import call_for
+from coord._features.elections.term import Cause, State, Term
+from coord._platform.interrupts import interrupt_in
+from coord.errors import LeadershipLost
+
+
+class Happened(Flag):
+    """The events between the start and the end of the work."""
+
+    NOTHING = 0
+    #: `stopping` was set, for any reason.
+    STOPPING = auto()
+    #: The term left LEADING, although the application has not resigned.
+    DISMISSAL = auto()
+    #: That was because of an operator's request.
+    TRANSFER = auto()
+    #: The leadership is no longer held.
+    LOSS = auto()
+    #: The work has ended with coord's own cancellation.
+    CANCELLATION = auto()
+
+
+class Verdict(Enum):
+    #: The caller gets the result or the exception. Background work has ended normally.
+    ACCEPT = auto()
+    #: The caller gets LeadershipLost instead.
+    RAISE_LOSS = auto()
+    #: The result or the exception is discarded, and the work runs again in the next term.
+    REPEAT = auto()
+    #: The exception is logged, counted and recorded as a failure.
+    FAIL = auto()
+
+
+@dataclass(frozen=True)
+class Form:
+    """The rules of one way to run a leader's work."""
+
+    #: No caller would receive an exception.
+    is_background: bool = False
+    #: The call campaigns again if the work was cut short.
+    repeats: bool = False
+    #: The events after which a result, and an exception, only show that the work was cut short.
+    voids_result: Happened = Happened.NOTHING
+    voids_error: Happened = Happened.NOTHING
+    #: The exceptions of background work that a loss explains.
+    symptoms: tuple[type[Exception], ...] = ()
+
+
+HOOK = Form(is_background=True)
+SHARD = Form(is_background=True, symptoms=(LeadershipLost,))
+RUN = Form(
+    repeats=True, voids_result=Happened.LOSS | Happened.DISMISSAL, voids_error=Happened.LOSS | Happened.DISMISSAL
+)
+ASYNC_RUN = Form(repeats=True, voids_result=Happened.LOSS | Happened.TRANSFER, voids_error=Happened.TRANSFER)
+LEAD = Form(voids_result=Happened.LOSS)
+LEADER_ONLY = Form()
+
+
+def decide(form: Form, error: BaseException | None, happened: Happened) -> Verdict:
+    """Return the verdict on work that has raised `error`, or has returned if `error` is None."""
+    cut_short = Verdict.REPEAT if form.repeats else Verdict.RAISE_LOSS
+    if Happened.CANCELLATION in happened:
+        return Verdict.ACCEPT if form.is_background else cut_short
+    if error is None:
+        return cut_short if happened & form.voids_result else Verdict.ACCEPT
+    if form.is_background:
+        if isinstance(error, SystemExit) and Happened.STOPPING in happened:
+            return Verdict.ACCEPT  # many main loops end in this way
+        return Verdict.REPEAT if isinstance(error, form.symptoms) and Happened.LOSS in happened else Verdict.FAIL
+    if not isinstance(error, Exception) or interrupt_in(error):
+        return Verdict.ACCEPT  # a signal handler may have raised it
+    if happened & form.voids_error or (form.repeats and isinstance(error, LeadershipLost)):
+        return cut_short
+    return Verdict.ACCEPT
+
+
+def happened_in(term: Term, is_wanted: bool) -> Happened:
+    """Return the events of `term` so far. `is_wanted` is false if the application has resigned."""
+    happened = Happened.NOTHING
+    if not term.leadership.held():
+        happened |= Happened.LOSS
+    if call_for(None, term.leadership.stopping.is_set):  # this check does not show a loss to an enclosing job
+        happened |= Happened.STOPPING
+    if term.state is not State.LEADING and is_wanted:
+        happened |= Happened.DISMISSAL
+        if term.cause is Cause.TRANSFER:
+            happened |= Happened.TRANSFER
+    return happened

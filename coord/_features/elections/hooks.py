@@ -1,0 +1,239 @@
+"""Runs the application's functions in a term: the hooks of an election, and through `HookCall` shard functions too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Literal
+
+from coord._features.calls.caller import Caller
+from coord._features.elections import endings
+from coord._features.elections.campaign import Campaign
+from coord._features.elections.endings import Form, Verdict
+from coord._features.elections.leadership import may_work
+from coord._features.elections.term import Cause, State, Term
+from coord._features.locks.held_work import NotStarted, working_under
+from coord._features.work import AsyncHook, WorkCall
+from coord._features.work_failures import record_failure
+from coord._platform.callbacks import is_async, name_of
+from coord._platform.logs import Log
+from coord._platform.threads import Dispatcher
+from coord._records.names import election_lock
+from coord._records.work import Work
+
+_log = Log("coord.locks")
+
+Hook = Callable[..., object]
+HookKind = Literal["on_elected", "on_revoked", "on_jeopardy"]
+
+#: Seconds for which a hook may keep the later hooks waiting before this is logged.
+_BLOCKING_SECONDS = 5.0
+
+
+@dataclass
+class HookCall:
+    """One call of a hook or a shard function, inside the application's wrappers."""
+
+    caller: Caller
+    work: Work
+    term: Term
+    form: Form
+    #: Returns whether the function may still start. A wrapper or the event loop may have delayed it.
+    may_start: Callable[[], bool]
+    #: Logs an exception, before the wrappers exit.
+    report: Callable[[BaseException, Verdict], None]
+
+    def run(self, function: Hook, what: str, *arguments: object) -> BaseException | None:
+        """Call the function, and return its exception if that is a failure. Raises NotStarted."""
+        verdicts = []
+
+        def check() -> None:
+            if not self.may_start():
+                raise NotStarted
+
+        def report(error: BaseException) -> None:
+            verdicts.append(endings.decide(self.form, error, endings.happened_in(self.term, is_wanted=True)))
+            self.report(error, verdicts[-1])
+
+        try:
+            WorkCall(self.caller, self.work, check, report).run_hook(function, what, self.term.leadership, *arguments)
+        except NotStarted:
+            raise
+        except BaseException as error:
+            if Verdict.FAIL in verdicts or not verdicts:
+                return error
+        return None
+
+
+@dataclass
+class _Progress:
+    """How far one term has come with the `on_elected` hooks."""
+
+    term: Term
+    called: int = 0
+    running: Hook | None = None
+    #: The term ended before its first hook was called, so the `on_revoked` hooks have nothing to undo.
+    is_skipped: bool = False
+
+
+class Hooks:
+    """The hooks of one candidate. Its methods that take a term run on the loop's thread, and do not block."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        name: str,
+        campaign: Campaign,
+        on_failure: Callable[[], None],
+        on_returned: Callable[[Term], None],
+    ) -> None:
+        """Create an empty set of hooks.
+
+        on_failure: counts a hook that has failed.
+        on_returned: is called when all `on_elected` hooks have returned, and the term continues.
+        """
+        self._caller = caller
+        self._name = name
+        self._work = Work("election", name)
+        self._campaign = campaign
+        self._on_failure = on_failure
+        self._on_returned = on_returned
+        self.of_kind: dict[HookKind, list[Hook]] = {"on_elected": [], "on_revoked": [], "on_jeopardy": []}
+        self._progress: _Progress | None = None
+        self._threads: dict[str, Dispatcher] = {}
+
+    def run_elected(self, term: Term) -> None:
+        """Call the `on_elected` hooks that this term has not called yet."""
+        if self._progress is None or self._progress.term is not term:
+            self._progress = _Progress(term)
+        if self.of_kind["on_elected"]:
+            self._watch(self._progress)
+            self._submit(term, "", partial(self._call_elected, self._progress))
+
+    def run_revoked(self, term: Term) -> None:
+        progress = self._progress
+        self._progress = None
+        if self.of_kind["on_revoked"] and progress is not None:
+            self._submit(term, "", partial(self._call_revoked, progress))
+
+    def run_jeopardy(self, term: Term) -> None:
+        if self.of_kind["on_jeopardy"]:
+            self._submit(term, " in jeopardy", partial(self._call_jeopardy, term))
+
+    def close_threads(self) -> None:
+        while self._threads:
+            self._threads.popitem()[1].close()
+
+    def forget_threads(self) -> None:
+        """Drop the threads of the previous run, after a fork or a restart."""
+        self._threads = {}
+
+    def _submit(self, term: Term, thread: str, call: Callable[[], None]) -> None:
+        if thread not in self._threads:
+            self._threads[thread] = term.loop.executor(f"election {self._name}{thread}")
+        self._threads[thread].run(partial(self._campaign.new_task(term), call))
+
+    def _watch(self, progress: _Progress) -> None:
+        """Warn if the running hook keeps later hooks from starting."""
+        hooks = self.of_kind["on_elected"]
+        term = progress.term
+        called = progress.called
+
+        def check() -> None:
+            if (hook := progress.running) is not None and progress.called == called and term.state is State.LEADING:
+                _log.warning(
+                    "%s: the hook %s of election %r has been running for over %g s, so these hooks have not started: "
+                    "%s. Hooks run one after another. To run several loops, give each loop its own election.",
+                    term.loop.name,
+                    name_of(hook),
+                    self._name,
+                    _BLOCKING_SECONDS,
+                    ", ".join(map(name_of, hooks[called:])),
+                )
+
+        if progress.running is not None and called < len(hooks):
+            term.loop.later(_BLOCKING_SECONDS, check)
+
+    # -- on the hooks' threads
+
+    def _call_elected(self, progress: _Progress) -> None:
+        hooks = self.of_kind["on_elected"]
+        term = progress.term
+        leadership = term.leadership
+        started = term.loop.clock()
+        while progress.called < len(hooks) and not term.has_failed:
+            with self._campaign.condition:
+                if not leadership.stopping.is_set() and not leadership.held():
+                    # The loop has not noticed yet. The lease may recover, so end the term to get a new one.
+                    self._campaign.end_term(term)
+                if term.state is not State.LEADING or leadership.stopping.is_set():
+                    progress.is_skipped = not progress.called
+                    return
+                hook = hooks[progress.called]
+                progress.running = hook
+                progress.called += 1
+            self._watch(progress)
+            try:
+                with working_under(leadership):
+                    error = self._call(term, "on_elected", hook, partial(may_work, leadership))
+            except NotStarted:
+                progress.called -= 1
+                continue
+            finally:
+                progress.running = None
+            if error is not None:
+                self._campaign.end_term(term, has_failed=True)
+                self._record(term, error, ran=term.loop.clock() - started, retry=term.loop.engine.options.session_ttl)
+        if may_work(leadership):
+            self._on_returned(term)
+
+    def _call_revoked(self, progress: _Progress) -> None:
+        term = progress.term
+        for hook in () if progress.is_skipped else self.of_kind["on_revoked"]:
+            error = self._call(term, "on_revoked", hook, lambda: True, term.reason)
+            if error is not None and not term.has_failed:  # a failed cleanup must not replace the record of its cause
+                self._record(term, error, ran=0.0, retry=0.0)
+
+    def _call_jeopardy(self, term: Term) -> None:
+        with suppress(NotStarted):
+            for hook in self.of_kind["on_jeopardy"]:
+                if self._call(term, "on_jeopardy", hook, lambda: term.state is State.LEADING) is not None:
+                    return  # the group is not responding, so the failure cannot be recorded
+
+    def _call(
+        self, term: Term, kind: HookKind, hook: Hook, may_start: Callable[[], bool], *arguments: object
+    ) -> BaseException | None:
+        """Call one hook like `HookCall.run`, and log and count its failure."""
+        name = term.loop.name
+
+        def report(error: BaseException, verdict: Verdict) -> None:
+            if verdict is Verdict.FAIL:
+                _log.failure(error, "%s: a hook of election %r raised an exception", name, self._name)
+            elif kind == "on_revoked" and not isinstance(hook, AsyncHook):
+                _log.warning("%s: sys.exit() in on_revoked of election %r does not end the process.", name, self._name)
+            elif isinstance(hook, AsyncHook) and is_async(hook.function):
+                warn_about_exit(term)
+
+        call = HookCall(self._caller, self._work, term, endings.HOOK, may_start, report)
+        error = call.run(hook, "an election hook", *arguments)
+        if isinstance(error, KeyboardInterrupt):
+            raise error
+        if error is not None:
+            self._on_failure()
+            term.loop.engine.counters.hook_failed(election_lock(self._name))
+        return error
+
+    def _record(self, term: Term, error: BaseException, *, ran: float, retry: float) -> None:
+        record_failure(self._caller, term.loop, self._work, term.leadership, error, ran=ran, retry=retry)
+
+
+def warn_about_exit(term: Term) -> None:
+    """Report a SystemExit on the application's thread. It propagates, as it may come from a signal handler."""
+    if term.cause is Cause.TRANSFER:
+        _log.warning(
+            "%s: sys.exit() ends this process during a transfer of election %r. Return to stay a candidate.",
+            term.loop.name,
+            term.leadership.name,
+        )

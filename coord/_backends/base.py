@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 
 from coord._client.loop import Loop
 from coord._client.view import GroupView
 from coord._features import finishing
 from coord._features.calls.caller import Caller
+from coord._features.elections import mistakes
 from coord._features.locks import closing
 from coord._platform import forks
 from coord._process import shutdown
@@ -37,6 +40,7 @@ class BaseBackend(Runs):
         forks.register(self._caller)
         shutdown.register(self)
         loop.periodic_tasks.append(shutdown.precede_process_pools)
+        loop.periodic_tasks.append(partial(mistakes.check_elected_hooks, weakref.ref(self._caller)))
 
     def draining(self) -> AbstractContextManager[Callable[[float], None]]:
         # During a start there is no work yet. If it fails, the candidates keep waiting for the next attempt.

@@ -246,6 +246,7 @@ def ignoring_arguments(hook: Callable[..., Any]) -> Callable[..., object]:
 
     wrapper = call_async if is_async(hook) else call
     wrapper.__qualname__ = name_of(hook)  # for log messages
+    wrapper.__module__ = getattr(implementation(hook), "__module__", __name__)
     return wrapper
 
 

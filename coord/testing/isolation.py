@@ -11,6 +11,7 @@ from coord._backends.host import attach_address
 from coord._consensus.wire.client_messages import CLIENT_NAME_BYTES_MAX
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator, backend_of, set_backend
+from coord._features.elections.redeclared import replaceable_hooks
 from coord._features.jobs.controls import RUN_TRIGGERED
 from coord._platform.logs import Log
 from coord._process.coordinators.lifecycle import Lifecycle
@@ -31,6 +32,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
     without losing the group's data. The block receives the group's only member, which can act as another worker.
     Scheduled jobs run only when they are called or triggered, so that a test does not depend on the time of day.
     Transactions are recovered only by `transactions.resolve`, so no background thread connects to a database.
+    Declaring a function as an election hook again replaces the hooks that earlier blocks have declared with it.
 
     serve: whether leader hooks, `leader_only` loops and shard functions run. By default they start with the first use
         of the coordinator, such as a lock. With False, not even `start()` or a plugin starts them.
@@ -46,6 +48,7 @@ def in_memory(coordinator: Coordinator | aio.Coordinator, *, serve: bool = True)
         member = Node("test", bind=address, group=handle.group, options=for_member(handle.options), registry=None)
         stack.enter_context(member)
         stack.enter_context(_redirected(handle, address, serve))
+        stack.enter_context(replaceable_hooks(caller_of(handle)))
         yield member
 
 

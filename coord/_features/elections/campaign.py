@@ -101,6 +101,7 @@ class Campaign:
         #: Guards the attributes below, and the term.
         self.condition = InterruptSafeCondition()
         self.is_wanted = False
+        self.has_requested = False
         self.term: Term | None = None
         #: The `next_moment` at which a term last left LEADING.
         self.term_ended_at = -math.inf
@@ -256,10 +257,10 @@ class Campaign:
 
         return run
 
-    def reconsider(self) -> None:
+    def reconsider(self, successor: str = "") -> None:
         """Request the lock if it is wanted, or give it up if `Owner.may_campaign` has become false."""
         is_paused = self.is_wanted and not self._owner.may_campaign()
-        self._withdraw(self.term if is_paused else None, Cause.PAUSE, "")
+        self._withdraw(self.term if is_paused else None, Cause.PAUSE, successor)
 
     def _withdraw(self, term: Term | None, cause: Cause, successor: str) -> None:
         """End `term`, but keep its place in the queue if the lock is wanted again."""
@@ -285,6 +286,7 @@ class Campaign:
             notify = partial(self.run_locked, self._on_response, term)
             term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._expire, term))
             self.term = term
+            self.has_requested = True
             loop.engine.requests.acquire(request_of(term.leadership))
 
     def _on_ended(self, term: Term, backoff: float = 0.0) -> None:

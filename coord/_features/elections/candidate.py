@@ -19,6 +19,7 @@ from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import call_for, report_loss
 from coord._features.calls.transferred import record_transfer
+from coord._features.elections import mistakes, redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.hooks import Hook, HookKind, Hooks
 from coord._features.elections.leadership import Leadership, calls_of, encode
@@ -54,6 +55,7 @@ class Origin(Enum):
 
     ELECTION = auto()
     ON_LEADER = auto()
+    #: Such a candidate is a stand-in, which yields while another candidate of its coordinator campaigns.
     LEADER_ONLY = auto()
 
 
@@ -106,6 +108,10 @@ class Candidate(Owner):
         self._is_closed = False
         self._is_closed_by_stop = False
         self._has_warned_about_return = False
+        #: None once the candidate has campaigned or was closed.
+        self._unused_hooks: list[mistakes.UnusedHook] | None = []
+        #: How often a stand-in was found to be yielding.
+        self.yields = 0
         caller.register(self)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -117,9 +123,37 @@ class Candidate(Owner):
 
     def add_hook(self, kind: HookKind, function: Hook) -> None:
         campaign = self.campaign
-        self.hooks.of_kind[kind].append(ignoring_arguments(function))
+        hook = ignoring_arguments(function)
+        self.hooks.of_kind[kind].append(hook)
+        redeclared.declare(self._caller, self.name, kind, function, partial(self._remove_hook, kind, hook))
+        if (unused := self._unused_hooks) is not None:
+            unused.append(mistakes.add_unused_hook(self._caller, self.name, kind))
         if kind == "on_elected" and (loop := campaign.loop) and campaign.is_wanted and os.getpid() == self._caller.pid:
             loop.post(partial(campaign.run_locked, self._on_hook_added))
+
+    def _remove_hook(self, kind: HookKind, hook: Hook) -> None:
+        with self.campaign.condition:
+            self.hooks.of_kind[kind].remove(hook)
+            if kind != "on_elected":
+                return
+            if not self.hooks.of_kind[kind]:
+                self._survives_restart = False  # the candidate would lead without doing any work
+                self._begin_resignation(Cause.RESIGNATION)
+            elif (term := self.campaign.term) is not None and term.state is State.LEADING:
+                self.campaign.end_term(term)  # the hook may be running
+
+    def check_use(self, use: str) -> None:
+        """Warn if the application seems to mistake this candidate for another one."""
+        if self._unused_hooks is not None and self._others():
+            mistakes.warn_about_other_handle(self._caller, self.name, use)
+
+    def _mark_used(self) -> None:
+        for hook in self._unused_hooks or ():
+            mistakes.forget_unused_hook(self._caller, hook)
+        self._unused_hooks = None
+
+    def _others(self) -> list[Candidate]:
+        return [each for each in ELECTIONS.get(self._caller).get(self.name, [])[:] if each is not self]
 
     def volunteer(self) -> None:
         """Implement `Election.volunteer`."""
@@ -139,7 +173,9 @@ class Candidate(Owner):
 
     def resign(self, cause: Cause, successor: str = "") -> bool:
         """Implement `Election.resign` and `Election.close`."""
-        self._is_closed |= cause is Cause.CLOSE
+        if cause is Cause.CLOSE:
+            self._is_closed = True
+            self._mark_used()
         self._survives_restart = False
         return self.release(cause, successor)
 
@@ -186,6 +222,7 @@ class Candidate(Owner):
 
     def _want(self) -> None:
         warn_if_reserved(self._caller, "election", self.name)
+        self._mark_used()
         self.campaign.set_wanted(True)
         with _registering.lock:
             candidates = ELECTIONS.get(self._caller).setdefault(self.name, [])
@@ -205,7 +242,7 @@ class Candidate(Owner):
         # If the first hook crashes the process, the metrics must already know that this election needs a leader.
         loop.engine.counters.changed(urgent=True)
         loop.post(partial(self._caller.serving.add, self, loop))
-        loop.post(self.serving_changed)
+        loop.post(self._reconsider)
 
     def _begin_resignation(self, cause: Cause, successor: str = "") -> Term | None:
         if os.getpid() != self._caller.pid:
@@ -258,7 +295,21 @@ class Candidate(Owner):
         return bool(self.hooks.of_kind["on_elected"]) and self._call is None
 
     def serving_changed(self) -> None:
-        self.campaign.run_locked(self.campaign.reconsider)
+        if self.origin is not Origin.LEADER_ONLY:
+            self._reconsider()
+
+    def _reconsider(self) -> None:
+        if self.origin is Origin.LEADER_ONLY:
+            self.yields += not self.may_campaign()
+            self.campaign.run_locked(self.campaign.reconsider, self._caller.owner)
+        else:
+            self.campaign.run_locked(self.campaign.reconsider)
+            self._notify_stand_ins()  # after the request, so that the leadership can stay in this process
+
+    def _notify_stand_ins(self) -> None:
+        for other in self._others():
+            if other.origin is Origin.LEADER_ONLY and (loop := other.campaign.loop) is not None and loop.running:
+                loop.post(other._reconsider)
 
     def unserved(self) -> list[Work]:
         if not self.campaign.is_wanted or not self._is_served:
@@ -289,6 +340,9 @@ class Candidate(Owner):
         )
 
     def may_campaign(self) -> bool:
+        if self.origin is Origin.LEADER_ONLY:
+            others = [each for each in self._others() if each.origin is not Origin.LEADER_ONLY]
+            return not any(each.campaign.is_wanted and each.may_campaign() for each in others)
         return self._caller.serving.active or not self._is_served
 
     def on_elected(self, term: Term) -> None:
@@ -302,6 +356,7 @@ class Candidate(Owner):
 
     def on_stopping(self, term: Term) -> None:
         self.hooks.run_revoked(term)
+        mistakes.check_revoked_hooks(self._caller, self.name)
 
     def on_work_ended(self, term: Term) -> None:
         self._stop_answering()
@@ -326,9 +381,10 @@ class Candidate(Owner):
             lock.release()
         self._caller.serving.discard(self)
         self.hooks.close_threads()
+        self._notify_stand_ins()
 
     def _on_hook_added(self) -> None:
-        self.campaign.reconsider()  # the first hook makes the campaign background work
+        self._reconsider()  # the first hook makes the campaign background work
         # The first `on_leader` function may have won the election before its module has declared the second.
         if self.origin is Origin.ON_LEADER and (term := self.campaign.term) and term.state is State.LEADING:
             self.hooks.run_elected(term)

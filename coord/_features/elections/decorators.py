@@ -10,6 +10,7 @@ from coord._client.loop import Loop
 from coord._features.callables import Decorated
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name
+from coord._features.elections import mistakes
 from coord._features.elections.candidate import (
     Candidate,
     Origin,
@@ -50,8 +51,8 @@ class _LeadershipFinder:
         self._caller = caller
         #: Campaigns if the process has no other candidate.
         self._own = Candidate(caller, name, Origin.LEADER_ONLY, Settings(lock_delay=lock_delay))
-        #: The run of the coordinator in which the first call was made, and until when calls wait for the election.
-        self._first_loop: Loop | None = None
+        #: Identifies the latest campaign that a call has waited for. A restart, or a stand-in's return, starts another.
+        self._awaited: tuple[Loop, int] | None = None
         self._waits_until = 0.0
 
     def find(self) -> Leadership | None:
@@ -64,17 +65,24 @@ class _LeadershipFinder:
             candidates = [self._own]
         if caller.loop is not None and leadership_of(candidates) is None:
             self._await_answers(candidates, is_new)
+            if candidates and all(map(_awaits_serving, candidates)):
+                mistakes.check_call_before_serving(caller, self._own.name)
         return shown_leadership(candidates)
 
     def _await_answers(self, candidates: list[Candidate], is_new: bool) -> None:
         """Wait for the result of a new campaign, or the first calls would be skipped in every process."""
         loop = self._caller.running_loop()
-        if is_new or self._first_loop is not loop:
+        campaign = loop, sum(each.yields for each in candidates if each.may_campaign())
+        if is_new or self._awaited != campaign:
             self._waits_until = loop.clock() + min(_FIRST_SECONDS, self._caller.default_timeout)
-            self._first_loop = loop
+            self._awaited = campaign
         for candidate in candidates:
             if (seconds := self._waits_until - loop.clock()) > 0:
                 candidate.campaign.await_answer(loop, seconds)
+
+
+def _awaits_serving(candidate: Candidate) -> bool:
+    return not candidate.may_campaign() and not candidate.campaign.has_requested
 
 
 def leader_only(

@@ -153,6 +153,7 @@ class Election:
         """
         if to is not None:
             to = check_name(to, "member", OWNER_BYTES_MAX)
+        self._candidate.check_use("resign")
         return self._candidate.resign(Cause.RESIGNATION, to or "")
 
     def close(self) -> bool:
@@ -217,6 +218,7 @@ class Election:
 
         False after `resign`, in a forked child, and while the coordinator is not running.
         """
+        self._candidate.check_use("is_leader")
         return shown_leadership([self._candidate]) is not None
 
     def leader(self) -> Leader | None:

@@ -74,7 +74,7 @@ class Cause(Enum):
     FAILURE = auto()
     #: An operator has requested a transfer.
     TRANSFER = auto()
-    #: The candidate may not campaign for now, as in a process that has stopped serving.
+    #: The candidate may not campaign for now, because its process has stopped serving, or it is a stand-in.
     PAUSE = auto()
 
     @property

@@ -1,0 +1,119 @@
+"""Warns about uses of an election that are accepted, but will not do what their author meant."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from coord._features.calls.caller import Caller, CallerVar
+from coord._platform.logs import Log
+from coord._records.names import election_lock
+from coord.errors import CoordError
+
+_log = Log("coord.locks")
+
+#: Seconds of serving after which a hook whose candidate has never campaigned is reported.
+_UNUSED_SECONDS = 10.0
+#: A skipped call asks whether anybody leads at most this often, and waits this long for the answer.
+_QUERY_INTERVAL_SECONDS = 60.0
+_QUERY_SECONDS = 1.0
+#: An application can create any number of handles and names, so only this many are remembered.
+_REMEMBERED_MAX = 256
+
+
+@dataclass(eq=False)
+class UnusedHook:
+    """A hook whose candidate has never campaigned. It outlives the handle, which the application may have dropped."""
+
+    election: str
+    kind: str
+    serving_since: float = math.inf
+
+
+@dataclass
+class _Mistakes:
+    unused: dict[UnusedHook, None] = field(default_factory=dict)
+    #: By election and use.
+    warned: dict[tuple[str, str], object] = field(default_factory=dict)
+    next_query_at: float = -math.inf
+
+
+_MISTAKES: CallerVar[_Mistakes] = CallerVar(_Mistakes, per_run=False)
+
+
+def _is_first(caller: Caller, election: str, use: str) -> bool:
+    warned = _MISTAKES.get(caller).warned
+    own = object()  # only one of several racing threads can store its object
+    return len(warned) < _REMEMBERED_MAX and warned.setdefault((election, use), own) is own
+
+
+def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
+    """Report the use of a handle that has never campaigned, in a process that has another candidate."""
+    if _is_first(caller, election, use):
+        _log.warning(
+            "%s was used on a handle for election %r that has never campaigned, so it does not apply to this process's "
+            "candidate. Each call of election() creates a separate candidate, as do on_leader and leader_only. Keep "
+            "one handle, and call its on_elected() and volunteer().",
+            use,
+            election,
+        )
+
+
+def add_unused_hook(caller: Caller, election: str, kind: str) -> UnusedHook:
+    hook = UnusedHook(election, kind)
+    if len(unused := _MISTAKES.get(caller).unused) < _REMEMBERED_MAX:
+        unused[hook] = None
+    return hook
+
+
+def forget_unused_hook(caller: Caller, hook: UnusedHook) -> None:
+    _MISTAKES.get(caller).unused.pop(hook, None)
+
+
+def check_revoked_hooks(caller: Caller, election: str) -> None:
+    """Report the `on_revoked` hooks that the end of another candidate's term does not call."""
+    if any(hook.election == election and hook.kind == "on_revoked" for hook in _MISTAKES.get(caller).unused.copy()):
+        warn_about_other_handle(caller, election, "on_revoked")
+
+
+def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
+    """Report a missing `volunteer`. This periodic task of the loop must not keep the coordinator alive."""
+    if (caller := find_caller()) is None or (loop := caller.loop) is None:
+        return
+    hooks = [hook for hook in _MISTAKES.get(caller).unused.copy() if hook.kind == "on_elected"]
+    serves = bool(hooks) and caller.serving.decision().serves
+    for hook in hooks:
+        hook.serving_since = min(hook.serving_since, loop.clock()) if serves else math.inf
+        if loop.clock() - hook.serving_since < _UNUSED_SECONDS:
+            continue
+        forget_unused_hook(caller, hook)
+        if _is_first(caller, hook.election, hook.kind):
+            _log.warning(
+                "The on_elected hook of election %r cannot run, because its candidate has not campaigned after %g s. "
+                "Call volunteer() on the same handle. Each call of election() creates a separate candidate. A "
+                "deliberate delay is harmless.",
+                hook.election,
+                _UNUSED_SECONDS,
+            )
+
+
+def check_call_before_serving(caller: Caller, election: str) -> None:
+    """Report a `leader_only` call that was skipped before serving has started, if nobody leads. Rarely blocks."""
+    mistakes = _MISTAKES.get(caller)
+    now = caller.running_loop().clock()
+    if now < mistakes.next_query_at or (election, "leader_only") in mistakes.warned:
+        return
+    if caller.serving.wanted is False or caller.serving.test_kit or not caller.view.is_ready():
+        return
+    mistakes.next_query_at = now + _QUERY_INTERVAL_SECONDS
+    with suppress(CoordError):
+        lock = caller.view.lock(election_lock(election), _QUERY_SECONDS)
+        if not lock.holders and not lock.queue and _is_first(caller, election, "leader_only"):
+            _log.warning(
+                "A leader_only call was skipped, and no process leads election %r. This process's candidate has a "
+                "hook, so it campaigns only once the process serves. Make the call after start() or the server's "
+                "startup, or give leader_only an election of its own.",
+                election,
+            )

@@ -1,0 +1,259 @@
+"""The forms of leader work, combined on one election."""
+
+import asyncio
+import itertools
+import threading
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+import coord
+import coord.aio
+from coord._features.calls.caller import caller_of
+from coord._features.elections import mistakes
+from coord._platform import logs
+from coord.testing import in_memory
+from support.node_group import STEADY
+from support.waiting import MAX_WAIT, until
+
+FORMS = "on_leader", "on_elected", "run", "lead", "leader_only"
+
+
+@pytest.fixture
+def node():
+    with coord.Node(registry=None, options=STEADY) as node:
+        yield node
+
+
+@pytest.fixture
+def here(tmp_path):
+    here = coord.from_env(data_dir=tmp_path, registry=None, options=STEADY)
+    yield here
+    here.stop()
+
+
+def warnings(caplog):
+    logs.flush(MAX_WAIT)
+    return [each.getMessage() for each in caplog.records if each.name == "coord.locks" and each.levelname == "WARNING"]
+
+
+class Work:
+    """Work that lasts until the test ends it, even if it is told to stop."""
+
+    def __init__(self):
+        self.leadership = None
+        self.may_end = threading.Event()
+
+    def blocking(self, leadership):
+        self.leadership = leadership
+        return self.may_end.wait(MAX_WAIT)
+
+    async def awaiting(self, leadership):
+        self.leadership = leadership
+        while not self.may_end.is_set():
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.005)
+        return True
+
+
+def declare(here, form, function):
+    if form == "on_leader":
+        here.on_leader(function)
+    else:
+        election = here.election("leader")
+        election.on_elected(function)
+        election.volunteer()
+
+
+def use_blocking(here, form, work):
+    if form == "run":
+        here.election("leader").run(work.blocking)
+    elif form == "lead":
+        with here.election("leader").lead() as leadership:
+            work.blocking(leadership)
+    elif form == "leader_only":
+        until(here.leader_only("leader")(work.blocking))
+    else:
+        declare(here, form, work.blocking)
+
+
+async def use(here, form, work, api):
+    if api == "sync":
+        await asyncio.to_thread(use_blocking, here.sync, form, work)
+    elif form == "run":
+        await here.election("leader").run(work.awaiting)
+    elif form == "lead":
+        async with here.election("leader").lead() as leadership:
+            await work.awaiting(leadership)
+    elif form == "leader_only":
+        call = here.leader_only("leader")(work.awaiting)
+        while not await call():
+            await asyncio.sleep(0.005)
+    else:
+        declare(here, form, work.awaiting)
+
+
+@pytest.mark.parametrize("api", ["sync", "async"])
+@pytest.mark.parametrize(("first", "second"), list(itertools.product(FORMS, repeat=2)))
+def test_each_pair_of_forms_runs_and_terms_do_not_overlap(node, first, second, api):
+    soon = partial(asyncio.to_thread, until)
+    earlier = Work()
+    later = Work()
+
+    async def check(here):
+        tasks = [asyncio.create_task(use(here, first, earlier, api))]
+        await soon(lambda: earlier.leadership)
+        token = earlier.leadership.token
+        tasks.append(asyncio.create_task(use(here, second, later, api)))
+        shares_term = second == "leader_only" or first == second == "on_leader"
+        if not shares_term:
+            await soon(lambda: caller_of(node).view.lock("election:leader").queue)
+            await asyncio.sleep(0.02)
+            assert later.leadership is None
+        if second != "leader_only":
+            earlier.may_end.set()
+        if not shares_term and first in ("on_leader", "on_elected"):
+            await asyncio.to_thread(earlier.leadership.release)  # a hook that returns stays the leader
+        await soon(lambda: later.leadership)
+        assert (later.leadership.token == token) is shares_term
+        return tasks
+
+    async def main():
+        here = coord.aio.Coordinator(node)
+        try:
+            try:
+                tasks = await check(here)
+            finally:
+                earlier.may_end.set()
+                later.may_end.set()
+            await asyncio.gather(*tasks)
+            if first == "leader_only":
+                await soon(node.leader_only("leader")(lambda: True))
+        finally:
+            await here.stop()
+
+    asyncio.run(main())
+
+
+def test_the_first_call_after_lead_is_not_skipped(node, monkeypatch):
+    monkeypatch.setattr("coord._features.elections.decorators._FIRST_SECONDS", 0)
+    tick = node.leader_only("leader")(lambda: True)
+    until(tick)
+    monkeypatch.setattr("coord._features.elections.decorators._FIRST_SECONDS", MAX_WAIT)
+    for _ in range(20):
+        with node.election("leader").lead():
+            assert tick()
+        assert tick()
+
+
+def test_the_candidate_of_leader_only_yields_to_its_own_process_once_that_serves(here, tmp_path):
+    tick = here.leader_only("leader")(lambda leadership: leadership)
+    before = until(tick)
+    terms = []
+    here.on_leader(terms.append)
+    with coord.open(data_dir=tmp_path, registry=None, options=STEADY) as other:
+        other.election("leader").volunteer()
+        until(lambda: caller_of(other).view.lock("election:leader").queue)
+        assert tick() is before
+        here.start()
+        assert until(lambda: terms) == [tick()]
+
+
+@pytest.mark.parametrize("use", ["is_leader", "resign", "on_revoked"])
+@pytest.mark.parametrize("has_campaigned", [False, True])
+def test_a_handle_that_is_mistaken_for_the_candidate_warns_once(node, caplog, use, has_campaigned):
+    terms = []
+    node.on_leader(terms.append)
+    until(lambda: terms)
+    for _ in range(2):
+        election = node.election("leader")
+        if use == "on_revoked":
+            election.on_revoked(lambda: None)
+        if has_campaigned:
+            election.volunteer()
+        assert election.leader()
+        if use == "is_leader":
+            assert not election.is_leader
+        elif use == "resign":
+            assert election.resign()
+    node.stop()
+    assert [text.split()[0] for text in warnings(caplog)] == ([] if has_campaigned else [use])
+
+
+def test_the_only_handle_may_be_used_before_it_campaigns(node, caplog):
+    election = node.election("leader")
+    assert not election.is_leader
+    assert election.resign()
+    assert not warnings(caplog)
+
+
+def test_a_forgotten_volunteer_is_reported_in_a_process_that_serves(here, caplog, monkeypatch):
+    monkeypatch.setattr(mistakes, "_UNUSED_SECONDS", 0)
+    here.election("forgotten").on_elected(id)
+    here.election("forgotten").on_elected(id)
+    declare(here, "on_elected", id)
+    here.wait_ready(MAX_WAIT)
+    mistakes.check_elected_hooks(lambda: caller_of(here))
+    assert not warnings(caplog)
+    here.start()
+    (warning,) = until(lambda: here.config.put("awake", 1) and warnings(caplog), interval=0.1)
+    assert "'forgotten'" in warning and "harmless" in warning
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_a_call_before_serving_warns_if_nobody_leads(here, tmp_path, caplog, monkeypatch, has_leader):
+    monkeypatch.setattr(mistakes, "_QUERY_SECONDS", MAX_WAIT)
+    with coord.open(data_dir=tmp_path, registry=None, options=STEADY) as other:
+        if has_leader:
+            until(other.leader_only("leader")(lambda: True))
+        here.on_leader(id)
+        here.wait_ready(MAX_WAIT)
+        tick = here.leader_only("leader")(lambda: True)
+        assert [tick(), tick()] == [None, None]
+        assert ["was skipped" in text for text in warnings(caplog)] == ([] if has_leader else [True])
+
+
+@pytest.mark.parametrize("form", ["on_leader", "on_elected"])
+@pytest.mark.parametrize("starts_first", [False, True])
+def test_a_factory_replaces_its_hook_from_an_earlier_test(here, form, starts_first):
+    running = set()
+
+    def create_app(name):
+        def sweep(leadership):
+            running.add(name)
+            leadership.stopping.wait()
+            running.remove(name)
+
+        declare(here, form, sweep)
+
+    for name in "first", "second":
+        with in_memory(here):
+            if starts_first and name == "second":
+                here.start()
+                until(lambda: running)
+            create_app(name)
+            here.start()
+            until(partial(running.__eq__, {name}))
+
+
+def test_other_hooks_are_not_replaced(here):
+    called = []
+
+    def create_app(name, module=__name__):
+        def hook():
+            called.append(name)
+
+        hook.__module__ = module
+        coord.aio.Coordinator(here).on_leader(hook)
+
+    create_app("production")
+    with in_memory(here):
+        create_app("another module", "elsewhere")
+        create_app("replaced")
+    with in_memory(here):
+        create_app("one")
+        create_app("two")
+        here.start()
+        until(lambda: "two" in called)
+    assert called == ["production", "another module", "one", "two"]

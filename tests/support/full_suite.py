@@ -7,15 +7,21 @@ import time
 
 from support.checkout import ROOT
 
-#: Raise this number when a slow part approaches 30 minutes.
+#: Raise one of these numbers when such a part approaches 30 minutes.
 SLOW_PARTS = 3
+FAMILY_PARTS = 2
+FAMILIES = "tests/real/promises/test_families.py"
 #: Not "python -m pytest", which would import ./coord instead of the wheel under test. tox.ini explains the plugins.
 PYTEST = "pytest --disable-plugin-autoload -p xdist -p hypothesispytest -p coord.testing.plugin -rfEs --durations=30"
 #: The arguments of pytest for each part.
 PARTS = {
     "default": ["-n", "auto", "-m", "not slow and not alone", "tests"],
     "campaigns": ["-m", "alone", "tests/real/campaigns"],
-    "tables": ["-n", "3", "-m", "alone", "--ignore=tests/real/campaigns", "tests/real"],
+    "tables": ["-n", "3", "-m", "alone", "--ignore=tests/real/campaigns", f"--ignore={FAMILIES}", "tests/real"],
+    **{
+        f"families{number}": ["-n", "3", "-m", "alone", f"--share={number}/{FAMILY_PARTS}", FAMILIES]
+        for number in range(1, FAMILY_PARTS + 1)
+    },
     **{
         f"slow{number}": ["-n", "auto", "-m", "slow and not alone", f"--share={number}/{SLOW_PARTS}", "tests"]
         for number in range(1, SLOW_PARTS + 1)

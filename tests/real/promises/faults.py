@@ -48,11 +48,13 @@ def short_outage(scenario):
 def long_outage(scenario):
     """Restart the group after the workers have given up their sessions."""
     scenario.start(f"session_grace={SESSION_TTL}")
-    _outage(scenario, until_told=ALL - PLAIN_JOBS - {"once-session-id"})  # the id changes when the group responds
+    # The session's id changes only when the group responds.
+    _outage(scenario, until_told=ALL - PLAIN_JOBS - {"once-session-id"}, until_state=["EXPIRED"])
 
 
-def _outage(scenario, until_told):
+def _outage(scenario, until_told, until_state=("SUSPENDED", "EXPIRED")):
     scenario.backend.stop()
+    scenario.await_session(*until_state)
     scenario.await_signals(until_told)
     scenario.journal.announce("healed")
     scenario.backend.restart()
@@ -83,7 +85,8 @@ def _resume(scenario):
 
 
 def _await_recovery(scenario):
-    """Wait for a new grant. A leadership never survives its lease, so the leader loop has to start again."""
+    """Wait for a valid session. A leadership never survives its lease, so a leader loop also has to start again."""
+    scenario.await_session("VALID")
     scenario.await_successors({LEADER_LOOP})
 
 
@@ -102,10 +105,11 @@ def failed_health_check(scenario):
 
 
 def release(scenario):
-    """End the sessions of the worker and of its three commands, as an operator."""
+    """End the sessions of the worker and of its commands, as an operator."""
     scenario.start()
+    in_worker = next(kind for kind in scenario.kinds if kind not in COMMANDS)
     for lock, kind in _locks(scenario).items():
-        if kind in COMMANDS | {"lock"}:
+        if kind in COMMANDS | {in_worker}:
             scenario.command("lock", "release", lock)
     scenario.await_successors(ALL - {"schedule-plain"})
     scenario.await_signals(_ALWAYS_TOLD)
@@ -141,3 +145,14 @@ def shutdown(scenario):
     scenario.journal.announce(f"stop-{OLD}")
     scenario.await_successors(ALL)
     scenario.await_signals(ALL - PLAIN_JOBS - {"once-session-id"})
+
+
+def clean_shutdown(scenario):
+    """Let all work finish during the stop, which can then close the session."""
+    scenario.journal.announce("long-grace")
+    scenario.start()
+    scenario.journal.announce(f"stop-{OLD}")
+    scenario.await_signals({LEADER_LOOP})
+    scenario.journal.announce("finish")
+    scenario.await_successors(ALL)
+    scenario.await_signals(ALL)

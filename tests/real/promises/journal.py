@@ -23,7 +23,7 @@ class Entry(NamedTuple):
     host: str
     event: str
     kind: str = ""
-    #: The id of a run, or the text of an error.
+    #: The id of a run, the state of a session, or the text of an error.
     detail: str = ""
 
 
@@ -54,6 +54,9 @@ class History:
 
     def first(self, event: str, kind: str = "") -> float:
         return next((entry.at for entry in self.entries if entry.event == event and entry.kind == kind), NEVER)
+
+    def session_states(self, host: str) -> list[str]:
+        return [entry.detail for entry in self.entries if entry.event == "session" and entry.host == host]
 
     def runs(self, kind: str) -> list[Run]:
         return [run for run in self._runs.values() if run.kind == kind]

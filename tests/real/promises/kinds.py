@@ -115,3 +115,12 @@ WATCHING_SESSION = _watching(*signals.OF_SESSION)
 WATCHING_EXPIRY = _watching(signals.lost, signals.on_lost, signals.session_id) - ELECTIONS
 #: These are stopped once their hold has been invalid for half its lock-delay.
 WATCHING_STOPPING = _watching(signals.stopping, signals.stopping_wait, None) & (LOCKS | JOBS) - COMMANDS
+#: These outlast a stop, which then keeps the session, and with it the locks of all other work.
+OUTLASTING_STOP = JOBS | {"lock-session", "lead-lost"}
+#: The sets of kinds that also run without any other work.
+FAMILIES = {
+    "locks": LOCKS - OUTLASTING_STOP,
+    "elections": ELECTIONS - OUTLASTING_STOP,
+    "jobs": JOBS - WATCHING_LEADER_LOOP,
+    "shards": SHARDS,
+}

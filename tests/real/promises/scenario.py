@@ -12,7 +12,7 @@ import coord
 from cli import harness
 from promises import checker
 from promises.journal import NEVER, NEW, OLD, Journal
-from promises.kinds import ALL, JOBS
+from promises.kinds import JOBS, KINDS
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
@@ -24,22 +24,24 @@ class Stalled(Exception):
 class Scenario(ExitStack):
     """Kills its workers at the end. Their logs and the journal stay in `directory`."""
 
-    def __init__(self, directory, backend_class, options):
+    def __init__(self, directory, backend_class, options, kinds):
         super().__init__()
         self.journal = Journal(directory)
+        #: The names of the kinds that the workers run, in the order of their start. Waits ignore all other kinds.
+        self.kinds = [kind.name for kind in KINDS if kind.name in kinds]
         self.backend = None
         self.workers = {}
         self._backend_class = backend_class
         self._options = options
 
     def start(self, options="", has_rival=True):
-        """Return when the old host runs every kind of work, and the new host competes for it."""
+        """Return when the old host runs all its work, and the new host competes for it."""
         self.backend = self._backend_class(self)
         for host in self.backend.hosts:
             self._start_worker(host, options)
         self._await_steps(*(f"ready-{host}" for host in self.backend.hosts))
         self.journal.announce(f"start-{OLD}")
-        self._await("the first run", ALL, lambda history, kind: history.runs(kind))
+        self._await("the first run", self.kinds, lambda history, kind: history.runs(kind))
         if has_rival:
             self.journal.announce(f"start-{NEW}")
             self._await_steps(f"started-{NEW}")
@@ -50,17 +52,25 @@ class Scenario(ExitStack):
     def finish(self):
         """Let the work handle its remaining rows, and wait until it has."""
         self.journal.announce("finish")
-        self._await("the last row", ALL, lambda history, kind: checker.has_resumed(history, kind, kind in JOBS))
+        self._await("the last row", self.kinds, lambda history, kind: checker.has_resumed(history, kind, kind in JOBS))
 
     def await_signals(self, kinds):
-        self._await("a signal", kinds, lambda history, kind: history.victim(kind).ended < NEVER)
+        self._await_kinds("a signal", kinds, lambda history, kind: history.victim(kind).ended < NEVER)
 
     def await_successors(self, kinds):
         def is_settled(history, kind):
             # A job that is done too early gets no successor. The checker reports that.
             return min(history.succeeded(history.victim(kind)), history.first("done", kind)) < NEVER
 
-        self._await("a successor", kinds, is_settled)
+        self._await_kinds("a successor", kinds, is_settled)
+
+    def await_session(self, *states):
+        """Wait until the old host's session is in one of `states`."""
+
+        def is_reached(history, host):
+            return ["VALID", *history.session_states(host)][-1] in states
+
+        self._await(f"the session state {' or '.join(states)}", [OLD], is_reached)
 
     def command(self, *arguments):
         """Run an operator's command on the new host, until it succeeds. Returns its output."""
@@ -85,7 +95,7 @@ class Scenario(ExitStack):
         directory = self.journal.directory
         with (directory / f"{host}.log").open("ab") as log:
             self.workers[host] = subprocess.Popen(
-                [*self.backend.prefix(host), sys.executable, "-m", "promises.worker", directory, host],
+                [*self.backend.prefix(host), sys.executable, "-m", "promises.worker", directory, host, *self.kinds],
                 env=harness.environment(**variables),
                 cwd=directory,
                 stdin=subprocess.PIPE,
@@ -97,6 +107,9 @@ class Scenario(ExitStack):
 
     def _await_steps(self, *steps):
         self._await("a step", steps, lambda history, step: history.first(step) < NEVER)
+
+    def _await_kinds(self, what, kinds, condition):
+        self._await(what, kinds & set(self.kinds), condition)
 
     def _await(self, what, names, condition):
         deadline = time.monotonic() + MAX_WAIT

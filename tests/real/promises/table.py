@@ -20,6 +20,14 @@ OUTAGES = (faults.brief_outage, faults.short_outage, faults.long_outage)
 #: The old host loses its session while the new host can take over.
 TAKEOVERS = (faults.partition, faults.pause, faults.failed_health_check, faults.release)
 FAULTS = (*TAKEOVERS, *OUTAGES, faults.lone_pause, faults.kill, faults.revocation, faults.transfer, faults.shutdown)
+GROUPS = ("hosts", "postgres", "etcd")
+#: `coord lock release --keep-session` is not available on etcd.
+_UNSUPPORTED = [("etcd", faults.revocation)]
+#: Each backend with each of its faults.
+COLUMNS = [
+    *((backend, fault) for fault in FAULTS for backend in GROUPS if (backend, fault) not in _UNSUPPORTED),
+    ("laptop", faults.lone_pause),
+]
 
 
 @dataclass(frozen=True)
@@ -67,6 +75,12 @@ EXCEPTIONS = [
         checker.told_soon_after_successor,
     ),
     Cells(
+        "Presence is not a lock, so a stop ends it with the session, and waits for no work.",
+        kinds.PRESENCE,
+        [faults.shutdown, faults.clean_shutdown],
+        checker.told_soon_after_successor,
+    ),
+    Cells(
         "A revoked hold passes on without a lock-delay, as soon as its process has marked it as lost.",
         kinds.ALL - kinds.COMMANDS,
         [faults.revocation],
@@ -110,10 +124,11 @@ ADDITIONS = [
     ),
     Cells(
         "A planned handover waits for the work to end.",
-        kinds.ALL - kinds.PLAIN_JOBS - {"once-session-id"},
-        [faults.transfer, faults.shutdown],
+        kinds.ALL - kinds.PLAIN_JOBS - kinds.PRESENCE - {"once-session-id"},
+        [faults.transfer, faults.shutdown, faults.clean_shutdown],
         checker.ended_before_successor,
     ),
+    Cells("A job that finishes during a stop runs once.", kinds.JOBS, [faults.clean_shutdown], checker.undisturbed),
     Cells(
         "A transfer affects no other work.",
         kinds.ALL - kinds.TRANSFERABLE - kinds.WATCHING_LEADER_LOOP,
@@ -134,9 +149,9 @@ def checks_of(kind: str, fault: Fault, backend: str) -> list[Check]:
     return [check for check in checks if check is not None]
 
 
-def violations(history: History, fault: Fault, backend: str) -> Iterator[str]:
+def violations(history: History, fault: Fault, backend: str, names: Collection[str]) -> Iterator[str]:
     yield from checker.unexpected_errors(history)
-    for kind in sorted(kinds.ALL):
+    for kind in sorted(names):
         for check in checks_of(kind, fault, backend):
             for violation in check(history, kind):
                 yield f"{kind}: {check.__name__}: {violation}"

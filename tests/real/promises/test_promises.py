@@ -1,62 +1,40 @@
 """Every kind of protected work against every kind of fault, as the application sees it. `-rP` shows the times."""
 
-from contextlib import contextmanager
-
 import pytest
 
-from promises import checker, faults, table
-from promises.backends import BACKENDS
-from promises.kinds import KINDS
-from promises.scenario import Scenario, Stalled
+from promises import faults, kinds, table
+from promises.column import check_column
+from support.slow import slow, slow_after
+from support.waiting import MAX_WAIT
 
 # The order of a signal and a successor has a margin of a few seconds, which other tests could use up.
 pytestmark = pytest.mark.alone
 
-GROUPS = ("hosts", "postgres", "etcd")
 #: The partition fails if a signal is late, and the outage fails if an unfinished run counts.
 IN_CI = [("hosts", faults.partition), ("hosts", faults.short_outage)]
-#: `coord lock release --keep-session` is not available on etcd.
-UNSUPPORTED = [("etcd", faults.revocation)]
-CASES = [(backend, fault) for fault in table.FAULTS for backend in GROUPS] + [("laptop", faults.lone_pause)]
+#: A stop that keeps its session would hide an early release. With this TTL, it stalls the successors instead.
+LONG_SESSION = f"session_ttl={2 * MAX_WAIT}"
 
 
-def check_column(directory, backend, fault, options):
-    problems = []
-
-    @contextmanager
-    def reporting_stall():
-        # The checks usually explain a stall, so they must still run.
-        try:
-            yield
-        except Stalled as error:
-            problems.append(str(error))
-
-    with Scenario(directory, BACKENDS[backend], options) as scenario:
-        with reporting_stall():
-            fault(scenario)
-        assert scenario.journal.has_reached("fault"), (problems, checker.unexpected_errors(scenario.journal.read()))
-        with reporting_stall():
-            scenario.finish()
-        history = scenario.journal.read()
-    print(checker.timeline(history, [kind.name for kind in KINDS]))
-    problems += table.violations(history, fault, backend)
-    if problems:
-        pytest.fail("\n".join([*problems, f"The journal and the logs are in {directory}."]), pytrace=False)
-
-
-@pytest.mark.parametrize(
-    ("backend", "fault"),
-    [
-        case if case in IN_CI else pytest.param(*case, marks=pytest.mark.slow)
-        for case in CASES
-        if case not in UNSUPPORTED
-    ],
-)
+@pytest.mark.parametrize(("backend", "fault"), IN_CI + slow(*(each for each in table.COLUMNS if each not in IN_CI)))
 def test_fault(tmp_path, backend, fault):
-    check_column(tmp_path, backend, fault, f"session_ttl={faults.SESSION_TTL}")
+    check_column(tmp_path, backend, fault)
+
+
+@pytest.mark.parametrize("backend", slow_after(1, table.GROUPS))
+def test_shutdown_without_jobs(tmp_path, backend):
+    check_column(tmp_path, backend, faults.clean_shutdown, kinds.ALL - kinds.OUTLASTING_STOP, LONG_SESSION)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("backend", GROUPS)
+@pytest.mark.parametrize("backend", table.GROUPS)
+def test_shutdown_with_jobs_that_finish(tmp_path, backend):
+    others = kinds.ALL - kinds.OUTLASTING_STOP
+    jobs = kinds.FAMILIES["jobs"] - kinds.COMMANDS  # a command passes SIGTERM on to its job
+    check_column(tmp_path, backend, faults.clean_shutdown, jobs | others, LONG_SESSION)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", table.GROUPS)
 def test_partition_with_default_options(tmp_path, backend):
     check_column(tmp_path, backend, faults.partition, options="")

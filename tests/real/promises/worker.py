@@ -1,4 +1,4 @@
-"""The application of one host, which runs every kind of work at once: `python -m promises.worker DIRECTORY HOST`."""
+"""One host's application, which runs several kinds of work: `python -m promises.worker DIRECTORY HOST KIND...`."""
 
 import asyncio
 import inspect
@@ -39,18 +39,19 @@ class Worker:
         self._commands = {}
         self._tasks = []
 
-    async def serve(self):
-        self.here.session.on_change(self.journal.write)
+    async def serve(self, kinds):
+        self.here.session.on_change(lambda state: self.journal.write("session", detail=state))
         await self.aio.start(MAX_WAIT)
         await self.aio.wait_ready(MAX_WAIT)
         self.journal.announce(f"ready-{self.host}")
         await self._reach(f"start-{self.host}")
-        for kind in KINDS:
+        for kind in kinds:
             attempt = partial(kind.form, self, kind)
             if inspect.iscoroutinefunction(kind.form):
                 self._tasks.append(asyncio.create_task(self._repeat_async(attempt)))
             else:
-                threading.Thread(target=self.repeat, args=[attempt], name=kind.name, daemon=True).start()
+                # A stop would give a daemon thread only 2 s, which a busy machine can use up.
+                threading.Thread(target=self.repeat, args=[attempt], name=kind.name).start()
             await asyncio.sleep(0.03)  # on a busy machine, a burst of new threads delays the session's renewals
         self.journal.announce(f"started-{self.host}")
 
@@ -58,7 +59,7 @@ class Worker:
         self._is_stopping = True
         for command in list(self._commands.values()):
             command.terminate()
-        await self.aio.stop(STOP_SECONDS)
+        await self.aio.stop(MAX_WAIT if self.journal.has_reached("long-grace") else STOP_SECONDS)
         # An exit would hide any work that `stop` has left running.
         await asyncio.Event().wait()
 
@@ -134,10 +135,10 @@ def end_with_test():
     os.killpg(os.getpid(), signal.SIGKILL)
 
 
-def main(directory, host):
+def main(directory, host, *names):
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(threadName)s %(name)s %(levelname)s %(message)s")
     threading.Thread(target=end_with_test, daemon=True).start()
-    asyncio.run(Worker(Journal(Path(directory), host)).serve())
+    asyncio.run(Worker(Journal(Path(directory), host)).serve([kind for kind in KINDS if kind.name in names]))
 
 
 if __name__ == "__main__":

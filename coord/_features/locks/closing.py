@@ -143,7 +143,8 @@ def _warn_about(loop: Loop, running: list[_Running]) -> None:
         names[_NAMED_MAX:] = [f"{len(names) - _NAMED_MAX} more"]
     _log.warning(
         "%s is stopping, but this code is still running: %s. The session is kept, so other processes may have to wait "
-        "until it expires. For a faster handover, return when `hold.stopping` or `leadership.stopping` is set.",
+        "until it expires. For a faster handover, return when `hold.stopping` or `leadership.stopping` is set. "
+        "Blocks get that signal only after all jobs and hooks have finished.",
         loop.name,
         ", ".join(names),
     )

@@ -76,7 +76,7 @@ def lone_pause(scenario):
     time.sleep(2 * SESSION_TTL + 2)  # no process writes to the journal meanwhile
     _resume(scenario)
     _await_recovery(scenario)
-    time.sleep(3)  # a process has 2 s to renew after a pause, so a needless signal could come that late
+    time.sleep(6)  # a process has 5 s to renew after a pause, so a needless signal could come that late
 
 
 def _resume(scenario):

@@ -695,7 +695,8 @@ class Coordinator:
         ended. `resign` does not wait for them.
 
         The first call starts a campaign, unless the process already has a candidate, and waits up to 5 s for a leader
-        to be elected. That campaign yields to any other candidate of this coordinator, as in a transfer.
+        to be elected. That campaign yields to any other candidate of this coordinator when no call is running. Calls
+        that keep a hook, `run` or `lead` waiting for 5 s are signalled, as in a transfer.
         For a job that must run once per period, use `once` instead.
 
         `lock_delay` is the same as for `lock`. Raises TypeError in the same cases as `locked`.

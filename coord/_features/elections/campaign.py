@@ -76,6 +76,14 @@ class Owner(Protocol):
         """Handle a term that has left LEADING. This is the last chance to add a task."""
         return None
 
+    def awaits_calls(self, term: Term) -> bool:
+        """Return whether a DRAINING term must keep its lock for the running `leader_only` calls."""
+        return False
+
+    def on_activity_changed(self) -> None:
+        """Handle a request that has just been sent, or a campaign that sends none for now."""
+        return None
+
     def on_work_ended(self, term: Term) -> None:
         """Handle a term that is about to give up its lock."""
         return None
@@ -173,7 +181,7 @@ class Campaign:
 
         def is_answered() -> bool:
             if (term := self.term) is None:
-                return not self._may_request()
+                return not self.is_active
             return term.state is not State.CAMPAIGNING or request_of(term.leadership).state == WAITING
 
         with suppress(Unavailable):
@@ -263,7 +271,7 @@ class Campaign:
         self._withdraw(self.term if is_paused else None, Cause.PAUSE, successor)
 
     def _withdraw(self, term: Term | None, cause: Cause, successor: str) -> None:
-        """End `term`, but keep its place in the queue if the lock is wanted again."""
+        """End `term`, if any, and then `_advance`. A request keeps its place in the queue if it is wanted again."""
         if term is not None and term.state is not State.CAMPAIGNING:
             self.step_down(term, cause, successor)
         elif term is not None and not (self.is_wanted and self._owner.may_campaign()):
@@ -272,7 +280,9 @@ class Campaign:
 
     # -- between terms
 
-    def _may_request(self) -> bool:
+    @property
+    def is_active(self) -> bool:
+        """Whether the lock is wanted, and nothing delays the campaign. Any thread may read this."""
         return self.is_wanted and not self._is_backing_off and self._error is None and self._owner.may_campaign()
 
     def _advance(self) -> None:
@@ -281,13 +291,14 @@ class Campaign:
             return
         if not self.is_wanted:
             self._owner.on_unwanted()
-        elif self._may_request():
+        elif self.is_active:
             term = Term(loop, self.condition)
             notify = partial(self.run_locked, self._on_response, term)
             term.leadership = self._owner.new_leadership(loop, notify, partial(self.run_locked, self._expire, term))
             self.term = term
             self.has_requested = True
             loop.engine.requests.acquire(request_of(term.leadership))
+        self._owner.on_activity_changed()
 
     def _on_ended(self, term: Term, backoff: float = 0.0) -> None:
         """Forget an ENDED term, and campaign again after `backoff` seconds."""
@@ -371,10 +382,9 @@ class Campaign:
         term.successor = successor
         self._stop_leading(term, Event.STEP_DOWN, cause.reason)
         self._check_tasks(term)
-        # After the other causes, a caller is waiting and would notice stuck work.
         if cause is Cause.TRANSFER:
             self._stuck.monitor(term)
-        elif cause is Cause.PAUSE:
+        elif calls_of(term.leadership):
             self._stuck.monitor_calls(term)
 
     def _expire(self, term: Term, reason: str) -> None:
@@ -416,9 +426,7 @@ class Campaign:
         self._on_lock_gone(term)
 
     def _check_calls(self, term: Term) -> None:
-        # The application's own resignation does not wait for the calls, and neither does a failure.
-        awaits_calls = term.is_at_stop or (self.is_wanted and term.cause in (Cause.TRANSFER, Cause.PAUSE))
-        if term.state is State.DRAINING and awaits_calls and calls_of(term.leadership):
+        if term.state is State.DRAINING and calls_of(term.leadership) and self._owner.awaits_calls(term):
             term.loop.later(_CALLS_SECONDS, partial(self.run_locked, self._check_calls, term))
         elif term.apply(Event.CALLS_ENDED):
             self._owner.on_work_ended(term)

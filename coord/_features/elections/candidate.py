@@ -23,6 +23,7 @@ from coord._features.elections import mistakes, redeclared
 from coord._features.elections.campaign import Campaign, Owner, Wording
 from coord._features.elections.hooks import Hook, HookKind, Hooks
 from coord._features.elections.leadership import Leadership, calls_of, encode
+from coord._features.elections.stand_in import StandIn
 from coord._features.elections.stuck import OnStuck, StuckWork
 from coord._features.elections.term import Cause, State, Term
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
@@ -55,7 +56,6 @@ class Origin(Enum):
 
     ELECTION = auto()
     ON_LEADER = auto()
-    #: Such a candidate is a stand-in, which yields while another candidate of its coordinator campaigns.
     LEADER_ONLY = auto()
 
 
@@ -110,8 +110,7 @@ class Candidate(Owner):
         self._has_warned_about_return = False
         #: None once the candidate has campaigned or was closed.
         self._unused_hooks: list[mistakes.UnusedHook] | None = []
-        #: How often a stand-in was found to be yielding.
-        self.yields = 0
+        self.stand_in = StandIn(caller, self.campaign, self._rivals) if origin is Origin.LEADER_ONLY else None
         caller.register(self)
 
     # ----------------------------------------------------------------------------------------------------------------
@@ -134,7 +133,7 @@ class Candidate(Owner):
     def _remove_hook(self, kind: HookKind, hook: Hook) -> None:
         with self.campaign.condition:
             self.hooks.of_kind[kind].remove(hook)
-            if kind != "on_elected":
+            if kind != "on_elected" and any(self.hooks.of_kind.values()):
                 return
             if not self.hooks.of_kind[kind]:
                 self._survives_restart = False  # the candidate would lead without doing any work
@@ -154,6 +153,14 @@ class Candidate(Owner):
 
     def _others(self) -> list[Candidate]:
         return [each for each in ELECTIONS.get(self._caller).get(self.name, [])[:] if each is not self]
+
+    def _rivals(self) -> list[Candidate]:
+        """Return the application's other candidates that are campaigning or leading."""
+        return [each for each in self._others() if each.stand_in is None and each.campaign.is_active]
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.hooks.of_kind["on_elected"]) or self._call is not None
 
     def volunteer(self) -> None:
         """Implement `Election.volunteer`."""
@@ -242,7 +249,7 @@ class Candidate(Owner):
         # If the first hook crashes the process, the metrics must already know that this election needs a leader.
         loop.engine.counters.changed(urgent=True)
         loop.post(partial(self._caller.serving.add, self, loop))
-        loop.post(self._reconsider)
+        loop.post(self.serving_changed if self.stand_in is None else self.stand_in.reconsider)
 
     def _begin_resignation(self, cause: Cause, successor: str = "") -> Term | None:
         if os.getpid() != self._caller.pid:
@@ -295,21 +302,8 @@ class Candidate(Owner):
         return bool(self.hooks.of_kind["on_elected"]) and self._call is None
 
     def serving_changed(self) -> None:
-        if self.origin is not Origin.LEADER_ONLY:
-            self._reconsider()
-
-    def _reconsider(self) -> None:
-        if self.origin is Origin.LEADER_ONLY:
-            self.yields += not self.may_campaign()
-            self.campaign.run_locked(self.campaign.reconsider, self._caller.owner)
-        else:
+        if self.stand_in is None:
             self.campaign.run_locked(self.campaign.reconsider)
-            self._notify_stand_ins()  # after the request, so that the leadership can stay in this process
-
-    def _notify_stand_ins(self) -> None:
-        for other in self._others():
-            if other.origin is Origin.LEADER_ONLY and (loop := other.campaign.loop) is not None and loop.running:
-                loop.post(other._reconsider)
 
     def unserved(self) -> list[Work]:
         if not self.campaign.is_wanted or not self._is_served:
@@ -340,9 +334,8 @@ class Candidate(Owner):
         )
 
     def may_campaign(self) -> bool:
-        if self.origin is Origin.LEADER_ONLY:
-            others = [each for each in self._others() if each.origin is not Origin.LEADER_ONLY]
-            return not any(each.campaign.is_wanted and each.may_campaign() for each in others)
+        if self.stand_in is not None:
+            return not self._rivals()
         return self._caller.serving.active or not self._is_served
 
     def on_elected(self, term: Term) -> None:
@@ -357,6 +350,18 @@ class Candidate(Owner):
     def on_stopping(self, term: Term) -> None:
         self.hooks.run_revoked(term)
         mistakes.check_revoked_hooks(self._caller, self.name)
+
+    def awaits_calls(self, term: Term) -> bool:
+        if term.is_at_stop or (self.campaign.is_wanted and term.cause in (Cause.TRANSFER, Cause.PAUSE)):
+            return True
+        # A failure and the end of `run` or `lead` wait only if a stand-in would have protected the calls.
+        is_explicit = self._has_volunteered and not self.campaign.is_wanted
+        return not is_explicit and any(each.stand_in is not None for each in self._others())
+
+    def on_activity_changed(self) -> None:
+        for other in self._others() if self.stand_in is None else ():
+            if other.stand_in is not None and (loop := other.campaign.loop) is not None and loop.running:
+                loop.post(other.stand_in.reconsider)
 
     def on_work_ended(self, term: Term) -> None:
         self._stop_answering()
@@ -381,10 +386,9 @@ class Candidate(Owner):
             lock.release()
         self._caller.serving.discard(self)
         self.hooks.close_threads()
-        self._notify_stand_ins()
 
     def _on_hook_added(self) -> None:
-        self._reconsider()  # the first hook makes the campaign background work
+        self.campaign.reconsider()  # the first hook makes the campaign background work
         # The first `on_leader` function may have won the election before its module has declared the second.
         if self.origin is Origin.ON_LEADER and (term := self.campaign.term) and term.state is State.LEADING:
             self.hooks.run_elected(term)

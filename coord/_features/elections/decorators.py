@@ -51,8 +51,8 @@ class _LeadershipFinder:
         self._caller = caller
         #: Campaigns if the process has no other candidate.
         self._own = Candidate(caller, name, Origin.LEADER_ONLY, Settings(lock_delay=lock_delay))
-        #: Identifies the latest campaign that a call has waited for. A restart, or a stand-in's return, starts another.
-        self._awaited: tuple[Loop, int] | None = None
+        #: The run of the coordinator in which the first call was made, and until when calls wait for the election.
+        self._first_loop: Loop | None = None
         self._waits_until = 0.0
 
     def find(self) -> Leadership | None:
@@ -72,10 +72,10 @@ class _LeadershipFinder:
     def _await_answers(self, candidates: list[Candidate], is_new: bool) -> None:
         """Wait for the result of a new campaign, or the first calls would be skipped in every process."""
         loop = self._caller.running_loop()
-        campaign = loop, sum(each.yields for each in candidates if each.may_campaign())
-        if is_new or self._awaited != campaign:
+        is_returning = any(each.stand_in is not None and each.stand_in.take_return() for each in candidates)
+        if is_new or is_returning or self._first_loop is not loop:
             self._waits_until = loop.clock() + min(_FIRST_SECONDS, self._caller.default_timeout)
-            self._awaited = campaign
+            self._first_loop = loop
         for candidate in candidates:
             if (seconds := self._waits_until - loop.clock()) > 0:
                 candidate.campaign.await_answer(loop, seconds)

@@ -88,7 +88,7 @@ def happened_in(term: Term, is_wanted: bool) -> Happened:
         happened |= Happened.LOSS
     if call_for(None, term.leadership.stopping.is_set):  # this check does not show a loss to an enclosing job
         happened |= Happened.STOPPING
-    if term.state is not State.LEADING and is_wanted:
+    if (term.state is not State.LEADING or term.has_failed) and is_wanted:
         happened |= Happened.DISMISSAL
         if term.cause is Cause.TRANSFER:
             happened |= Happened.TRANSFER

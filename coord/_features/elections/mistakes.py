@@ -55,7 +55,7 @@ def warn_about_other_handle(caller: Caller, election: str, use: str) -> None:
         _log.warning(
             "%s was used on a handle for election %r that has never campaigned, so it does not apply to this process's "
             "candidate. Each call of election() creates a separate candidate, as do on_leader and leader_only. Keep "
-            "one handle, and call its on_elected() and volunteer().",
+            "one handle, use its on_elected() instead of on_leader, and call its volunteer().",
             use,
             election,
         )

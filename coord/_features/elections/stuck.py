@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import threading
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
@@ -54,8 +55,10 @@ class StuckWork:
         """Block until the term has ENDED. Return False after `stop_timeout`, or immediately inside the term's work."""
         if term.needs_this_thread():
             return False
-        if term.wait_until(lambda: term.state is State.ENDED, self._stop_timeout):
-            return True
+        is_in_call = threading.get_ident() in calls_of(term.leadership).copy().values()
+        ends = (State.ENDED, State.DRAINING) if is_in_call else (State.ENDED,)
+        if term.wait_until(lambda: term.state in ends, self._stop_timeout):
+            return term.state is State.ENDED
         if term.may_have_work:
             self._log_stacks(term, f"did not stop within {self._stop_timeout:g} s, so the lock is kept")
             self._list(term, "the leader resigned")
@@ -100,7 +103,7 @@ class StuckWork:
         term.loop.later(self._stop_timeout, partial(term.loop.dispatcher.run, check))
 
     def monitor_calls(self, term: Term) -> None:
-        """Report a `leader_only` call that keeps the lock of a paused candidate."""
+        """Report a `leader_only` call that keeps the lock of a term that has stepped down."""
 
         def check() -> None:
             if term.state is State.DRAINING and not term.is_at_stop:

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
@@ -11,7 +12,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from coord._features.elections import mistakes
+from coord._features.elections import mistakes, stand_in
 from coord._platform import logs
 from coord.testing import in_memory
 from support.node_group import STEADY
@@ -145,6 +146,65 @@ def test_the_first_call_after_lead_is_not_skipped(node, monkeypatch):
         with node.election("leader").lead():
             assert tick()
         assert tick()
+
+
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_a_leader_only_loop_is_stopped_only_for_waiting_work(node, caplog, monkeypatch, has_hook):
+    monkeypatch.setattr(stand_in, "_CALLS_SECONDS", 0.05)
+    work = Work()
+    election = node.election("leader")
+    if has_hook:
+        election.on_elected(id)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(use_blocking, node, "leader_only", work)
+        leadership = until(lambda: work.leadership)
+        election.volunteer()
+        assert leadership.stopping.wait(MAX_WAIT if has_hook else 0.3) is has_hook
+        assert not election.is_leader
+        work.may_end.set()
+    until(lambda: election.is_leader)
+    assert len(warnings(caplog)) == has_hook
+
+
+def test_a_call_stays_exclusive_when_the_leadership_returns_from_lead(node):
+    work = Work()
+    until(node.leader_only("leader")(lambda: True))
+    with ThreadPoolExecutor() as pool:
+        with node.election("leader", stop_timeout=0.2).lead() as leadership:
+            token = leadership.token
+            pool.submit(use_blocking, node, "leader_only", work)
+            until(lambda: work.leadership)
+        leader = node.election("leader").leader()
+        work.may_end.set()
+    assert leader.token == token
+
+
+def test_leader_only_continues_while_a_failed_hook_backs_off(node):
+    tick = node.leader_only("leader")(lambda: True)
+    until(tick)
+    failed = []
+    node.on_leader(lambda leadership: failed.append(leadership) or 1 / 0)
+    until(lambda: failed and failed[0].lost.is_set())
+    until(tick)
+    assert len(failed) == 1
+
+
+def test_run_discards_the_result_of_a_term_that_a_hook_has_failed(node):
+    election = node.election("leader")
+    entered = threading.Event()
+    may_continue = threading.Event()
+
+    @election.on_elected
+    def fail():
+        entered.wait(MAX_WAIT)
+        caller_of(node).loop.post(partial(may_continue.wait, 0.2))  # the body wakes before the loop ends the term
+        raise ValueError
+
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(election.run, lambda leadership: entered.set() or leadership.stopping.wait())
+        until(lambda: election.failures and election.leader() is None)
+        election.close()
+        assert run.result(MAX_WAIT) is None
 
 
 def test_the_candidate_of_leader_only_yields_to_its_own_process_once_that_serves(here, tmp_path):

@@ -61,6 +61,7 @@ ELSEWHERE = {
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",
+    "leader-recipes": "repository/test_leader_recipes.py",
     "testing": "testing/test_plugin.py",
     "tutorial": "repository/test_tutorial.py",
 }

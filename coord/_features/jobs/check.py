@@ -63,7 +63,7 @@ class Finding(NamedTuple):
     is_locked: bool = False
     #: The function was called, and the run did not succeed.
     has_failed: bool = False
-    #: If the run is in a retry delay: the number of its attempts, and when the delay ends by this machine's clock.
+    #: After a failed attempt: the number of attempts, and when the retry delay ends by this machine's clock.
     tries: int = 0
     retry_at: float = math.inf
     #: The trigger needs nothing more from this process.
@@ -104,7 +104,10 @@ class ScheduleCheck:
         step: Step,
         trigger: Trigger | None,
         slot: Hold | None = None,
+        seen_tries: int | None = None,
     ) -> None:
+        """Prepare a check. With `seen_tries`, the pending run does not start if it has had more attempts than that."""
+        self._seen_tries = seen_tries
         self.slot = slot
         self._timer = timer
         self._schedule = schedule
@@ -220,13 +223,20 @@ class ScheduleCheck:
             if not schedule.is_item or self._timer.is_unreported((set_of(schedule.name), reason)):
                 self._report_abandoned(run, reason)
         elif obstacle is None:
-            return None
+            return self._find_unseen_attempt(run)
         else:
             # The timer's copy of the pauses and retry delays normally prevents further checks until they end.
             tries, retry_at = run.retry_delay() if obstacle == RESTING else (0, math.inf)
             return Finding(None, tries=tries, retry_at=retry_at)
         plan.finish()
         return Finding()
+
+    def _find_unseen_attempt(self, run: JobInvocation) -> Finding | None:
+        """Restart the wait after another worker's attempt. Its record commits before its failure is announced."""
+        if self._seen_tries is None:
+            return None
+        tries, retry_at = run.retry_delay()
+        return Finding(tries=tries, retry_at=retry_at) if tries > self._seen_tries else None
 
     def _report_abandoned(self, run: JobInvocation, reason: str) -> None:
         name = self._schedule.name

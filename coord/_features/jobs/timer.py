@@ -499,7 +499,8 @@ class Timer:
     def _start_thread(self, entry: Turn, step: Step, trigger: Trigger | None, slot: Hold | None = None) -> None:
         is_alone = len(self._checks) == len(self._running) and not self._queued
         store = entry.schedule.new_store(None if is_alone else self._batcher.commit, loop=self._loop)
-        check = ScheduleCheck(self, entry.schedule, entry.plan, store, entry.past, step, trigger, slot)
+        seen_tries = entry.seen_tries()
+        check = ScheduleCheck(self, entry.schedule, entry.plan, store, entry.past, step, trigger, slot, seen_tries)
         self._checks[entry.name] = check
         start_thread(self._loop, f"schedule {entry.name}", check.work)
 

@@ -112,6 +112,13 @@ class Turn:
             return self._roster.rank_item(self.schedule.definition, self.penalty, self.name)
         return self._roster.rank(self.schedule.definition, self.penalty)
 
+    def seen_tries(self) -> int | None:
+        """Return the known attempts of the pending run if this worker must let healthy workers retry first."""
+        if not self.penalty or not self.place().unpenalized:
+            return None
+        known = self._wait.retry
+        return known.tries if known.due == self.plan.pending() else 0
+
     def is_waiting(self, now: float) -> bool:
         """Return whether a change of the pauses and retry delays can change the result of `time`."""
         return self._wait.state is State.BLOCKED or self._wait.since <= now

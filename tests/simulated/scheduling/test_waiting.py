@@ -176,6 +176,11 @@ def test_the_preference_costs_no_run(deploy, seed):
     Scenario(seed, deploy).run()
 
 
+@pytest.mark.parametrize("seed", [166497688, pytest.param(166497733, marks=pytest.mark.slow)])
+def test_a_failed_worker_does_not_retry_before_another_failure_is_announced(deploy, seed):
+    Scenario(seed, deploy).run()
+
+
 def test_a_retry_without_a_delay_prefers_another_worker_and_is_not_a_busy_loop(site):
     site.declare(MINUTE, retry=0, work=fail)
     site.run_until(NOON + 80)

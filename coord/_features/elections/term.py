@@ -135,11 +135,11 @@ class Term:
         return any(thread == threading.get_ident() or needs_caller(thread) for thread in self.threads[:])
 
     def wait_until(self, is_done: Callable[[], bool], seconds: float) -> bool:
-        return wait_until(self.loop, self.condition, is_done, seconds)
+        with self.condition:
+            return wait_until(self.loop, self.condition, is_done, seconds)
 
 
 def wait_until(loop: Loop, condition: threading.Condition, is_done: Callable[[], bool], seconds: float) -> bool:
-    """Block until `is_done()` is true or `seconds` have passed, and return its result."""
-    with condition:
-        loop.wait_for(condition, is_done, None if seconds == math.inf else min(seconds, _WAIT_SECONDS_MAX))
-        return is_done()
+    """Block until `is_done()` is true or `seconds` have passed, and return its result. The caller holds `condition`."""
+    loop.wait_for(condition, is_done, None if seconds == math.inf else min(seconds, _WAIT_SECONDS_MAX))
+    return is_done()

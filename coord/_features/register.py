@@ -29,6 +29,7 @@ from coord._consensus.paxos.operations import (
     SETTLE,
     UNSENT,
 )
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name, check_ttl
 from coord._features.signatures import Updated
@@ -257,13 +258,15 @@ def _call(
     caller.require_time(timeout)
     timeout, loop = caller.await_start(timeout), caller.running_loop()
     deadline = caller.deadline(loop, timeout)
+    grace_until = loop.clock() + lost_terms.GRACE_SECONDS
     while True:
         answer, later = caller.consensus("registers").operate(kind, key, value, number, deadline)
         if answer is not None and answer[0] == OK:
             return read(answer)
         if answer is None or answer[0] == LOST:
             raise _unknown(caller, key, later, read)
-        if answer[0] != UNSENT or loop.clock() >= deadline:
+        is_cut_short = loop.clock() >= grace_until and lost_terms.is_trapped(loop)
+        if answer[0] != UNSENT or loop.clock() >= deadline or is_cut_short:
             return _read(caller, key, answer, read)
         loop.check()
         if (left := deadline - loop.clock()) < 2 * _RETRY_SECONDS:

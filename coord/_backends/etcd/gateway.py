@@ -123,6 +123,8 @@ class Gateway:
         """Create a gateway. A request fails over to the next server after `timeout` seconds."""
         self.address = address
         self._timeout = timeout
+        #: Takes the start and the deadline of a `call`, and returns the deadline of its next attempt.
+        self.attempt_deadline: Callable[[float, float], float] = lambda started_at, deadline: deadline
         #: The cluster id from the first response. A response with a different id raises IdentityError.
         self.cluster_id = 0
         #: The highest revision seen. A lower one later sets `revision_regressed`, after which requests raise
@@ -161,9 +163,10 @@ class Gateway:
         Raises Unavailable at `deadline`. Other errors are the same as for `send`.
         """
         attempt = 0
-        while clock() < deadline:
+        started_at = clock()
+        while clock() < (until := self.attempt_deadline(started_at, deadline)):
             with suppress(Unavailable, OutcomeUnknown):
-                return self.send(path, request, deadline, attempt=attempt)
+                return self.send(path, request, until, attempt=attempt)
             attempt += 1
         raise Unavailable(f"{self.report()}. Try again.")
 

@@ -31,6 +31,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import Delay, HoldRecord, Waiting
 from coord._consensus.machine.records import DELETE, PUT, KeyChange, KeyRecord
 from coord._consensus.wire.owner_names import shown
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.calls.config_writes import Entry, entry_of
 from coord._features.calls.remote_view import is_valid_key_text
@@ -49,6 +50,7 @@ class EtcdView:
     def __init__(self, caller: Caller, loop: Loop, gateway: Gateway, layout: Layout) -> None:
         self._caller, self._loop = caller, loop
         self.gateway, self.layout = gateway, layout
+        gateway.attempt_deadline = partial(lost_terms.attempt_deadline, loop)
         self.config: ConfigReader = EtcdReader(self, None, 0)
         self._feeds: WeakKeyDictionary[Watch, WatchFeed] = WeakKeyDictionary()
 
@@ -70,6 +72,8 @@ class EtcdView:
                 loop.back_off(min(_POLL_SECONDS, deadline - loop.clock()))
             yield deadline
         except Unavailable:
+            if loop.clock() < deadline and lost_terms.is_trapped(loop, is_unwinding=True):
+                raise self._caller.cut_short(True) from None
             if self.gateway.revision < min_revision and not self.gateway.all_failed:
                 raise Unavailable(f"etcd did not reach revision {min_revision} in time. Nothing was read.") from None
             raise self._caller.no_answer(True, timeout) from None
@@ -107,7 +111,7 @@ class EtcdView:
         if not is_valid_key_text(watch.prefix):
             return  # no valid key has this prefix
         loop.post(partial(self.engine.start_feed, self._make_feed(watch, from_revision, initial, waiter.done)))
-        if not waiter.wait(self._caller.default_timeout):
+        if not lost_terms.wait(loop, waiter, self._caller.default_timeout):
             raise self._caller.no_answer(True, None)
         if isinstance(waiter.answer, CoordError):
             raise copy_error(waiter.answer)

@@ -19,7 +19,7 @@ from coord._client.proposals import EXPIRED, WITHDRAWN, Maker
 from coord._client.view import ConfigReader, ConsensusView, GroupView
 from coord._consensus.machine.commands import WINDOW
 from coord._durations import in_seconds
-from coord._features.calls import steps
+from coord._features.calls import lost_terms, steps
 from coord._features.calls.config_writes import check_max_age, check_revision
 from coord._features.calls.status import Status
 from coord._platform import forks
@@ -366,7 +366,9 @@ class Caller:
         if own.is_open:
             return
         previous = own.refusal
-        loop.when(lambda: own.is_open or own.refusal is not previous or not self.view.is_ready() or None, deadline)
+        lost_terms.when(
+            loop, lambda: own.is_open or own.refusal is not previous or not self.view.is_ready() or None, deadline
+        )
         if (refusal := own.refusal) is not None:
             raise copy_error(refusal)
 
@@ -449,12 +451,21 @@ class Caller:
 
     def no_answer(self, unsent: bool, timeout: float | None) -> CoordError:
         """Return the exception for a call that got no response. `unsent` means that it definitely had no effect."""
-        error = self.view.no_answer(unsent, self.default_timeout if timeout is None else timeout)
+        seconds = self.default_timeout if timeout is None else timeout
+        if seconds > lost_terms.GRACE_SECONDS and lost_terms.is_trapped(self.loop):
+            return self.cut_short(unsent)
+        error = self.view.no_answer(unsent, seconds)
         if timeout == 0 and isinstance(error, Unavailable) and self.view.is_ready():
             return Unavailable(_NO_TIME, leader=error.leader)
         refusal = None if (loop := self.loop_with_engine) is None else loop.engine.own.refusal
         if refusal is not None and isinstance(error, OutcomeUnknown):
             return OutcomeUnknown(f"{error}. {refusal}", leader=error.leader)
+        return error
+
+    def cut_short(self, unsent: bool) -> CoordError:
+        """Return the exception of `no_answer` for a former leader's call that has timed out early."""
+        error = self.view.no_answer(unsent, lost_terms.GRACE_SECONDS)
+        error.args = (f"{str(error).rstrip('.')}. {_CUT_SHORT}",)
         return error
 
     def queue_full(self) -> QueueFull:
@@ -542,4 +553,5 @@ def caller_of(coordinator: HasCaller | Caller) -> Caller:
     return coordinator if isinstance(coordinator, Caller) else coordinator._caller
 
 
+_CUT_SHORT = "The timeout was shortened, because the calling function has lost its leadership or shard."
 _NO_TIME = "No time is left to wait for a response from the group. The call had no effect. Retry with a longer timeout."

@@ -25,6 +25,7 @@ from coord._client.view import (
 from coord._client.watches import Event, Watch
 from coord._consensus.machine.history import InitialEvents
 from coord._consensus.machine.records import PUT, KeyChange, KeyRecord
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._member import queries
 from coord._member.local_copy import FIRST_COPY_SECONDS, LocalCopy
@@ -80,8 +81,8 @@ class LocalView(ABC):
             self._confirm(timeout)
         if min_revision is not None:
             machine = self.copy.machine
-            if machine.applied_index < min_revision and not loop.when(
-                lambda: machine.applied_index >= min_revision or None, deadline
+            if machine.applied_index < min_revision and not lost_terms.when(
+                loop, lambda: machine.applied_index >= min_revision or None, deadline
             ):
                 raise Unavailable(
                     f"Timed out waiting for revision {min_revision}. The local copy is at revision "

@@ -9,6 +9,7 @@ from typing import TypeVar
 from coord._client.view import Answered, ConsensusView, Later, timeout_error
 from coord._consensus.machine import transaction_rows
 from coord._consensus.paxos.operations import UNSENT, RegisterCall
+from coord._features.calls import lost_terms
 from coord._features.calls.local_view import LocalView
 from coord._member import queries
 from coord._member.membership_requests import MembershipRequest
@@ -44,7 +45,7 @@ class MemberView(LocalView, ConsensusView):
         return found
 
     def await_decision(self, id: str, deadline: float) -> bool:
-        return bool(self._loop.when(lambda: queries.is_decided(self.copy, id) or None, deadline))
+        return bool(lost_terms.when(self._loop, lambda: queries.is_decided(self.copy, id) or None, deadline))
 
     def operate(self, kind: int, key: str, value: bytes, number: int, deadline: float) -> tuple[Answered | None, Later]:
         loop = self._loop
@@ -54,7 +55,7 @@ class MemberView(LocalView, ConsensusView):
 
         def later(until: float) -> Answered | None:
             if waiter.answer is None:
-                waiter.wait(until - loop.clock())
+                lost_terms.wait(loop, waiter, until - loop.clock())
             answer: Answered | None = waiter.answer
             return answer
 
@@ -93,7 +94,7 @@ class MemberView(LocalView, ConsensusView):
         request = MembershipRequest(kind, name, address, learner, force, waiter.done)
         loop.call(partial(membership_requests.begin, request), deadline - loop.clock())
         try:
-            answered = waiter.wait(deadline - loop.clock())
+            answered = lost_terms.wait(loop, waiter, deadline - loop.clock())
         except BaseException:
             loop.post(partial(membership_requests.abandon, request))
             raise

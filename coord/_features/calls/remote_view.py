@@ -61,6 +61,7 @@ from coord._consensus.wire.client_messages import (
     WatchPosition,
 )
 from coord._consensus.wire.frame import may_be_same_group
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.calls.diagnosis import Diagnosis
 from coord._features.calls.inline_caller import inline_call, inline_write
@@ -180,7 +181,7 @@ class RemoteView(ConsensusView):
         if (answer := inline_call(loop, query, deadline)) is None:
             loop.post(partial(remote.queries.add, query))
             try:
-                waiter.wait(deadline - loop.clock())
+                lost_terms.wait(loop, waiter, deadline - loop.clock())
             finally:
                 query.abandoned = True
             answer = waiter.answer
@@ -281,7 +282,7 @@ class RemoteView(ConsensusView):
             self._loop.post(partial(self._subscribe, watch, place, True, None))
             return
         self._loop.post(partial(self._subscribe, watch, place, initial, on_started))
-        if waiter.wait(self._caller.default_timeout):
+        if lost_terms.wait(self._loop, waiter, self._caller.default_timeout):
             if isinstance(waiter.answer, CoordError):
                 raise copy_error(waiter.answer)
         elif not watch.is_loading:

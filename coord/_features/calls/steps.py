@@ -19,6 +19,7 @@ from coord._client.proposals import EXPIRED, WITHDRAWN, Maker, Proposal
 from coord._client.reads import Read
 from coord._client.view import ConsensusView
 from coord._consensus.machine.replies import DENIED, intent_in
+from coord._features.calls import lost_terms
 from coord._platform.threads import Waiter, copy_error
 from coord.errors import CoordError
 
@@ -112,7 +113,7 @@ def write(
             if reply is not None:
                 answered = True
             elif type(waiter) is Waiter:
-                answered = waiter.wait(deadline - loop.clock())
+                answered = lost_terms.wait(loop, waiter, deadline - loop.clock())
             else:
                 answered = yield WaitStep(waiter, deadline - loop.clock())
             unsent = not answered and loop.give_up(proposal)
@@ -165,7 +166,7 @@ def confirm_reads(
     loop.read(read)
     try:
         left = deadline - loop.clock()
-        answered = waiter.wait(left) if type(waiter) is Waiter else (yield WaitStep(waiter, left))
+        answered = lost_terms.wait(loop, waiter, left) if type(waiter) is Waiter else (yield WaitStep(waiter, left))
     finally:
         read.abandoned = True
     if not answered:

@@ -8,7 +8,7 @@ from enum import Enum, Flag, auto
 from coord._features.calls.losses import call_for
 from coord._features.elections.term import Cause, State, Term
 from coord._platform.interrupts import interrupt_in
-from coord.errors import LeadershipLost
+from coord.errors import LeadershipLost, OutcomeUnknown, OwnershipError, RetryableError
 
 
 class Happened(Flag):
@@ -53,8 +53,12 @@ class Form:
     symptoms: tuple[type[Exception], ...] = ()
 
 
-HOOK = Form(is_background=True)
-SHARD = Form(is_background=True, symptoms=(LeadershipLost,))
+_OUTAGE_ERRORS = (RetryableError, OutcomeUnknown, OwnershipError)
+
+HOOK = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
+SHARD = Form(is_background=True, symptoms=_OUTAGE_ERRORS)
+#: No later term repeats a cleanup that has failed.
+REVOKED_HOOK = Form(is_background=True)
 RUN = Form(
     repeats=True, voids_result=Happened.LOSS | Happened.DISMISSAL, voids_error=Happened.LOSS | Happened.DISMISSAL
 )

@@ -24,7 +24,7 @@ from coord._consensus.machine.commands import LOCK_VALUE_BYTES_MAX
 from coord._consensus.machine.values import decode_value, encode_value
 from coord._features.calls.caller import Caller, HasCaller
 from coord._features.locks.closing import wait_for_update
-from coord._features.locks.hold import Hold
+from coord._features.locks.hold import Hold, is_held
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, copy_error
@@ -94,6 +94,8 @@ class Leadership(Hold):
         self._on_end = ended
         self._on_release = give_up
         self._calls: dict[object, int] = {}
+        #: The threads that have been shown the end of the term. coord's own threads check for it too.
+        self._shown_to: set[int] = set()
         self._request.on_overdue = None  # a term ends earlier, as soon as its lease runs out
 
     @property
@@ -121,8 +123,8 @@ class Leadership(Hold):
         answer = self._send("update", lambda request, done: requests.set_value(request, data, done))
         if answer is None:
             raise OutcomeUnknown(
-                f"The group did not confirm the new value of leadership {self.name!r} within "
-                f"{self._caller.default_timeout:g} s. The value may or may not have been published."
+                f"The group did not confirm the new value of leadership {self.name!r} in time. "
+                "The value may or may not have been published."
             )
         if answer[0] != replies.OK:
             self._report_loss()
@@ -140,6 +142,18 @@ class Leadership(Hold):
         raise TypeError(f"leadership {self.name!r} cannot be shared")
 
     # -- internal
+
+    def _is_shown_to(self, thread: int) -> bool:
+        return thread in self._shown_to
+
+    def _on_stopping_seen(self) -> None:
+        self._shown_to.add(threading.get_ident())
+        super()._on_stopping_seen()
+
+    def _report_loss(self) -> None:
+        if self._request.lease is not None and not is_held(self):  # a late renewal is reported too
+            self._shown_to.add(threading.get_ident())
+        super()._report_loss()
 
     def _signal_loss(self) -> None:
         self._lost.set()  # the candidate sets `stopping` when it ends the term

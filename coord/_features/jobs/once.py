@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 from coord._consensus.machine.values import encode_value
 from coord._durations import in_seconds
 from coord._features.callables import Decorated, Name
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import report_skip
 from coord._features.checks import NAME_BYTES_MAX, check_name, check_number, timeout_seconds
@@ -440,16 +441,18 @@ def execute(
             return job.report(run)
         run.enter(threading.get_ident())
         hold = run.holds.first
-        try:
-            result = None
-            if allowed() and run.begin():
-                with working_under(hold, job=run.holds):
-                    run.holds.check()  # `begin` has waited for the group
-                    result = call(hold)
-        except BaseException as error:
-            run.finish(error)
-            raise
-        run.finish(None)
+        # The run has its own hold, and must be recorded even if its caller no longer leads.
+        with lost_terms.full_timeouts():
+            try:
+                result = None
+                if allowed() and run.begin():
+                    with working_under(hold, job=run.holds):
+                        run.holds.check()  # `begin` has waited for the group
+                        result = call(hold)
+            except BaseException as error:
+                run.finish(error)
+                raise
+            run.finish(None)
     except BaseException:
         run.clean_up()
         raise

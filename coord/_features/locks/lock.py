@@ -27,6 +27,7 @@ from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
 from coord._features import guesses
 from coord._features.callables import Decorated, Name
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.inline_caller import send_acquire
 from coord._features.calls.losses import report_loss, report_skip
@@ -569,7 +570,7 @@ def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
 def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
     """Block until the lease of a granted lock becomes valid again or ends. Return False on timeout."""
     lease = lease_of(hold)
-    return loop.when(lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline) is not None
+    return bool(lost_terms.when(loop, lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline))
 
 
 # ---------------------------------------------------------------------------------------------------------------------

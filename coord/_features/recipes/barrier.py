@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
@@ -11,6 +12,7 @@ from weakref import WeakSet
 
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import decode_value, encode_value
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.checks import NAME_BYTES_MAX, check_name
 from coord._features.config_map import ConfigMap
@@ -78,7 +80,8 @@ class Barrier:
             return False
         config, loop = self._config, self._caller.running_loop()
         deadline = deadline_of(self._caller, loop, timeout)
-        try:
+        # A caller without a timeout ignores the result, so an early False would let it pass the barrier.
+        with lost_terms.full_timeouts(), suppress(Unavailable):
             # The caller may learn of the barrier before this member does, so a plain read could miss it.
             first = config.entry(self._key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
             while first is not None:
@@ -89,8 +92,7 @@ class Barrier:
                     if next(watch, None) is None:
                         return False
             return True
-        except Unavailable:
-            return False
+        return False
 
 
 _OUT, _ENTERING, _WITHDRAWING, _INSIDE, _LEAVING = "out", "entering", "withdrawing", "inside", "leaving"

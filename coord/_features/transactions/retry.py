@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_number
 from coord._features.transactions.participants.driver_errors import is_transient
 from coord._features.transactions.transaction import DistributedTransaction, may_have_committed, refusal_of
 from coord._platform.callbacks import check_result, check_sync
 from coord._platform.logs import Log
-from coord.errors import TransactionAborted
+from coord.errors import TransactionAborted, Unavailable
 
 T = TypeVar("T")
 
@@ -66,4 +67,7 @@ def run_transaction(
         except Exception as error:
             if (backoff := retries.backoff_after(tx, error)) is None:
                 raise
+            unavailable = error if isinstance(error, Unavailable) else None
+        if unavailable is not None and lost_terms.is_trapped(caller.loop):  # never true inside an `except` block
+            raise unavailable
         caller.running_loop().back_off(backoff)

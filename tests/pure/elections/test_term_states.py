@@ -7,7 +7,7 @@ import pytest
 from coord._features.elections import endings
 from coord._features.elections.endings import Happened
 from coord._features.elections.term import Event, State, Term
-from coord.errors import LeadershipLost
+from coord.errors import LeadershipLost, LockLost, LockTimeout, OutcomeUnknown, Unavailable
 
 TABLE = """
                GRANTED  WITHDRAWN  STEP_DOWN      EXPIRED  TASKS_ENDED  CALLS_ENDED  RELEASED  FORKED
@@ -33,11 +33,20 @@ error/LOSS                   FAIL    FAIL    REPEAT  ACCEPT     ACCEPT      ACCE
 error/DISMISSAL+TRANSFER     FAIL    FAIL    REPEAT  REPEAT     ACCEPT      ACCEPT
 error/CANCELLATION           ACCEPT  ACCEPT  REPEAT  REPEAT     RAISE_LOSS  RAISE_LOSS
 lost/NOTHING                 FAIL    FAIL    REPEAT  REPEAT     ACCEPT      ACCEPT
-lost/LOSS                    FAIL    REPEAT  REPEAT  REPEAT     ACCEPT      ACCEPT
+lost/LOSS                    REPEAT  REPEAT  REPEAT  REPEAT     ACCEPT      ACCEPT
+timeout/NOTHING              FAIL    FAIL    ACCEPT  ACCEPT     ACCEPT      ACCEPT
+timeout/DISMISSAL+TRANSFER   FAIL    FAIL    REPEAT  REPEAT     ACCEPT      ACCEPT
+timeout/LOSS                 REPEAT  REPEAT  REPEAT  ACCEPT     ACCEPT      ACCEPT
 exit/NOTHING                 FAIL    FAIL    ACCEPT  ACCEPT     ACCEPT      ACCEPT
 exit/STOPPING+LOSS           ACCEPT  ACCEPT  ACCEPT  ACCEPT     ACCEPT      ACCEPT
 """
-ERRORS = {"return": None, "error": ValueError(), "lost": LeadershipLost("lost"), "exit": SystemExit()}
+ERRORS = {
+    "return": None,
+    "error": ValueError(),
+    "lost": LeadershipLost("lost"),
+    "timeout": Unavailable("late"),
+    "exit": SystemExit(),
+}
 
 
 def cells(table):
@@ -81,3 +90,9 @@ def test_the_verdict(ending, form):
     error, events = ending.split("/")
     happened = Happened(sum(Happened[name].value for name in events.split("+")))
     assert endings.decide(getattr(endings, form), ERRORS[error], happened).name == cells(VERDICTS)[ending, form]
+
+
+@pytest.mark.parametrize("kind", [Unavailable, OutcomeUnknown, LockTimeout, LockLost, LeadershipLost])
+def test_a_loss_excuses_the_errors_of_an_outage_except_in_on_revoked(kind):
+    forms = endings.HOOK, endings.SHARD, endings.REVOKED_HOOK
+    assert [endings.decide(form, kind(""), Happened.LOSS).name for form in forms] == ["REPEAT", "REPEAT", "FAIL"]

@@ -27,6 +27,7 @@ from coord._platform.threads import THREAD_LIMIT_REMEDY
 from coord._records.names import shard_lock
 from coord._records.shard_layout import Item, Layout
 from coord._records.work import Work
+from coord.errors import LeadershipLost
 
 if TYPE_CHECKING:
     from coord._client.loop import Loop
@@ -162,6 +163,8 @@ class ItemCandidate(Owner):
             if verdict is Verdict.FAIL:
                 loop.engine.counters.hook_failed()
                 _log.failure(error, "%s: the on_assigned function for %r raised an exception.", loop.name, self._name)
+            elif verdict is Verdict.REPEAT and not isinstance(error, LeadershipLost):  # the loss is already logged
+                _log.warning("%s: the function for %r stopped after the loss with %r", loop.name, self._name, error)
 
         started = loop.clock()
         call = HookCall(self._caller, self._work, term, endings.SHARD, partial(may_work, shard), report)

@@ -206,7 +206,7 @@ class Decisions:
                 if unknown is None:
                     raise
                 raise unknown from error
-            if unknown is not None and loop.clock() >= deadline:
+            if unknown is not None and (loop.clock() >= deadline or lost_terms.is_trapped(loop)):
                 raise unknown
 
     def decided(self, name: str, default: Any, timeout: float | timedelta | None) -> Any:

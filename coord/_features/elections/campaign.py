@@ -147,7 +147,7 @@ class Campaign:
     def leadership(self) -> Leadership | None:
         """Return the current leadership if new work may start under it, and None otherwise."""
         term = self.term
-        if term is None or term.state is State.CAMPAIGNING or not may_work(term.leadership):
+        if term is None or term.state is not State.LEADING or not may_work(term.leadership):
             return None
         return term.leadership
 

@@ -113,7 +113,7 @@ def test_calls_end_during_a_partition(remote):
     as_leader(here, work)
 
 
-@pytest.mark.parametrize("call", ["write", "register", "run_transaction", "nested locks"])
+@pytest.mark.parametrize("call", ["write", "register", "decide", "run_transaction", "nested locks"])
 def test_a_members_calls_end(here, call):
     attempts = []
 
@@ -124,6 +124,7 @@ def test_a_members_calls_end(here, call):
     calls = {
         "write": lambda: here.config.put("key", 1),
         "register": lambda: here.register("key").set(1),
+        "decide": lambda: here.decide("key", 1),
         "run_transaction": lambda: here.run_transaction(change),
         "nested locks": lambda: here.lock("inner").acquire(),
     }

@@ -201,6 +201,9 @@ class Coordinator:
 
         If the coordinator stopped because of an error, raises that error. Raises ClosedError if it was never started.
         A handle from `coord.from_env` serves from this call on, as after `start`.
+
+        Without a timeout, a call that has to start the coordinator retries for as long as the group is unavailable,
+        and logs each cause once. It still raises a `PermanentError`, such as a rejected password.
         """
         return wait_for_stop(self._caller, closing.stop_waiter(self._caller), timeout)
 
@@ -794,6 +797,9 @@ def bounded_timeout(timeout: float | timedelta) -> float:
 def wait_for_stop(caller: Caller, wait: closing.StopWaiter, timeout: float | timedelta | None) -> bool:
     """Implement `Coordinator.wait`."""
     caller.serving.request()
+    is_unlimited = timeout_seconds(timeout, caller.default_timeout) == float("inf")
+    if is_unlimited and not caller.lifecycle.outlast_outage():
+        return True
     started, timeout = caller.try_start(timeout)
     if not started:
         return False

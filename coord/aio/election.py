@@ -122,8 +122,12 @@ class Election:
         When `fn` ends, the candidate resigns, and this method returns the function's result or raises its exception. If
         leadership is lost or transferred first, `fn` is cancelled and the candidate campaigns again. If other code
         calls `resign` or `close`, `fn` is cancelled and this method returns None.
+
+        If this call has to start the coordinator, it retries while the group is unavailable.
         """
         check_callable(fn, "Election.run")
+        if self._bridge.caller.is_deferred and not await self._bridge.wait(elections.start_waiter(self.sync)):
+            return None
         with elections.leading_repeatedly(self.sync):
             return await self._run(lambda leadership: fn(leadership, *arguments, **keywords))
 

@@ -17,7 +17,6 @@ import time
 from contextlib import suppress
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
-from coord._client.outage import Outage
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.locks.closing import exempt_enclosing
@@ -32,13 +31,11 @@ from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
 from coord.cli.flags import seconds
 from coord.cli.subparsers import Subparsers
-from coord.errors import AuthenticationError, Unavailable
 
 _log = logs.Log("coord.host")
 
 #: Seconds between two checks for a signal.
 _POLL_SECONDS = 0.2
-_RETRY_SECONDS = 1.0
 #: Seconds that Python gets for its exit after the grace period.
 _EXIT_SECONDS = 3.0
 #: Seconds after which a warning names the threads that delay the exit.
@@ -200,17 +197,7 @@ class _Worker:
         caller = caller_of(here)
         if not caller.lifecycle.is_restartable and caller.loop is None:
             here.start()
-        outage = Outage()
-        while caller.lifecycle.start_pending:
-            try:
-                caller.await_start(-1)
-            except Unavailable as error:
-                if isinstance(error, AuthenticationError) or self._has_signal:
-                    raise
-                outage.report(here.name, str(error))
-                time.sleep(_RETRY_SECONDS)
-        if not self._has_signal:
-            outage.end(here.name)
+        if caller.lifecycle.outlast_outage() and not self._has_signal:
             if not caller.serving.explicit:  # a handle from `from_env` has just logged its deployment
                 _log.info("%s runs the background work of %s.", here.name, self._name)
             here.wait()

@@ -102,6 +102,8 @@ class Candidate(Owner):
         self._call: _Call | None = None
         self._stop_answering: Callable[[], None] = lambda: None
         self._has_volunteered = False
+        #: Counts the calls of `resign` and `close`, for a `run` that cannot campaign yet.
+        self._resignations = 0
         #: The candidate campaigns again after each restart of the coordinator.
         self._survives_restart = False
         #: `close` is permanent, but a restart reopens a candidate that the stop has closed.
@@ -184,7 +186,18 @@ class Candidate(Owner):
             self._is_closed = True
             self._mark_used()
         self._survives_restart = False
+        self._resignations += 1
         return self.release(cause, successor)
+
+    def start_waiter(self) -> Callable[[], bool]:
+        """Return a function for any thread that starts the coordinator for `run`, even through an outage.
+
+        That function returns False if the candidate resigns or the coordinator stops first.
+        """
+        resignations = self._resignations
+        if self._caller.lifecycle.start_pending:
+            self._check_open()
+        return partial(self._caller.lifecycle.outlast_outage, lambda: self._resignations == resignations)
 
     def release(self, cause: Cause = Cause.RESIGNATION, successor: str = "") -> bool:
         """Resign for this run. Returns whether the work has stopped and the lock was released within `stop_timeout`."""

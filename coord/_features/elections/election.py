@@ -164,14 +164,17 @@ class Election:
         """Campaign, and call `fn(leadership, *args, **kwargs)` on this thread once elected. Blocks until `fn` ends.
 
         `fn` should return soon after `leadership.stopping` is set. If leadership was lost or transferred before `fn`
-        ended, its result or exception is discarded and the candidate campaigns again.
+        ended, its result or exception is discarded and the candidate campaigns again. If this call has to start the
+        coordinator, it retries while the group is unavailable, like `Coordinator.wait`.
 
         Returns the result of `fn`, or None if another thread calls `close` or `resign` while this thread waits. Raises
         the exception from `fn`, Moved, or the error that stopped the member. In all cases the candidate has resigned.
         Raises TypeError if `fn` is a coroutine or generator function, or returns an awaitable or a generator.
         """
         check_sync(fn, "Election.run")
-        self._caller.await_start(-1)
+        await_start = start_waiter(self)
+        if not await_start():
+            return None
         with self._candidate.occupied(repeats=True) as loop:
             while (term := self._await_term(loop, FOREVER)) is not None:
                 verdict, result = self._serve(term, partial(fn, term.leadership, *args, **kwargs))
@@ -323,6 +326,11 @@ class Election:
 def current_leadership(election: Election) -> Leadership | None:
     """Return the candidate's leadership, without reporting a loss."""
     return leadership_of([election._candidate])
+
+
+def start_waiter(election: Election) -> Callable[[], bool]:
+    """See `Candidate.start_waiter`."""
+    return election._candidate.start_waiter()
 
 
 def is_campaigning(election: Election) -> bool:

@@ -19,7 +19,7 @@ from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
-from coord._platform.threads import Bell, wait_in_slices
+from coord._platform.threads import Bell, is_awaited, wait_in_slices
 from coord._process import delayed, startups, uwsgi
 from coord._process.coordinators.serving import Serving
 from coord._process.coordinators.start_threads import StartThreads
@@ -203,6 +203,19 @@ class Lifecycle:
         if self.is_restartable and self.is_stopped and self._caller.loop is None:
             raise ClosedError(f"{self.name!r} has been stopped. Call start(), or use it in a with statement.")
         return True
+
+    def outlast_outage(self, is_wanted: Callable[[], bool] = lambda: True) -> bool:
+        """Start a coordinator that is waiting for its first use, and retry for as long as its group is unavailable.
+
+        Returns False if a stop has prevented the start, or if `is_wanted()` has become false. In the latter case, the
+        current attempt continues, because other calls may share it. Raises any error that is not an outage.
+        """
+        forks.run_missed_hooks()
+        if not self.start_pending or self._is_inside_start or is_awaited():
+            return True
+        self._threads.outlast_outage(is_wanted, self._timeout)
+        has_run = self._caller.loop is not None and not self.start_pending
+        return is_wanted() and (has_run or not self.is_stopped)
 
     def connect_soon(self) -> None:
         """Start a waiting coordinator in the background, and retry until it runs or is stopped. Never blocks."""

@@ -1,9 +1,11 @@
-"""The threads that start a waiting coordinator: one attempt for its first use, or retries in the background."""
+"""The threads that start a waiting coordinator: attempts that a call waits for, or retries in the background."""
 
 from __future__ import annotations
 
+import math
 import os
 import threading
+from collections.abc import Callable
 from typing import Protocol
 
 from coord._client.outage import Outage
@@ -11,13 +13,15 @@ from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import uwsgi
-from coord.errors import CoordError, PermanentError, RetryableError
+from coord.errors import ClosedError, CoordError, PermanentError, RetryableError, Unavailable
 
 _log = Log("coord.host")
 
 #: The first and the longest pause between two attempts to start in the background, in seconds.
 _RETRY_MIN = 1.0
 _RETRY_MAX = 30.0
+#: Seconds between two checks whether a call still wants the start.
+_POLL_SECONDS = 0.1
 
 
 class _Lifecycle(Protocol):
@@ -42,6 +46,12 @@ class _Attempt:
         #: The latest deadline of those calls. An error after that time would go unnoticed, so it is logged.
         self.awaited_until = 0.0
 
+    def check(self) -> None:
+        """Raise the error of an attempt that has ended, if it has failed."""
+        self.thread.join()
+        if self.error is not None:
+            raise self.error
+
 
 class StartThreads:
     def __init__(self, lifecycle: _Lifecycle, stop_ended: Bell) -> None:
@@ -56,8 +66,41 @@ class StartThreads:
 
     def attempt(self, seconds: float, start_timeout: float) -> bool:
         """Wait up to `seconds` for an attempt. It has its own thread, so that a short timeout does not abort it."""
-        uwsgi.check_threads()
         deadline = clock() + seconds
+        attempt = self._shared_attempt(deadline, start_timeout)
+        if not wait_for(attempt.ended, lambda: attempt.has_ended, deadline - clock()):
+            return False
+        attempt.check()
+        return True
+
+    def outlast_outage(self, is_wanted: Callable[[], bool], start_timeout: float) -> None:
+        """Implement `Lifecycle.outlast_outage`."""
+        lifecycle = self._lifecycle
+
+        def is_abandoned() -> bool:
+            return lifecycle.is_stopped or not is_wanted()
+
+        def await_attempt() -> None:
+            attempt = self._shared_attempt(math.inf, start_timeout)
+            # An aborted attempt is awaited too, because its thread completes the stop.
+            _poll(attempt.ended, lambda: attempt.has_ended or not is_wanted(), math.inf)
+            if attempt.has_ended:
+                attempt.check()
+
+        while lifecycle.start_pending and not is_abandoned():
+            try:
+                await_attempt()
+            except (ClosedError, Unavailable) as error:
+                if lifecycle.is_stopped:
+                    return
+                if isinstance(error, PermanentError):
+                    raise
+                self.outage.report(lifecycle.name, str(error))
+                _poll(self._stop_ended, is_abandoned, _RETRY_MIN)
+
+    def _shared_attempt(self, deadline: float, start_timeout: float) -> _Attempt:
+        """Return the attempt in progress, or a new one, for a call that waits until `deadline`."""
+        uwsgi.check_threads()
         name = f"coord-start-{self._lifecycle.name}"
         new = _Attempt()
         new.thread = threading.Thread(target=self._run, args=(new,), name=name, daemon=True)
@@ -69,12 +112,7 @@ class StartThreads:
                 self._attempts.pop(None, None)
             raise
         attempt.awaited_until = max(attempt.awaited_until, deadline)
-        if not wait_for(attempt.ended, lambda: attempt.has_ended, deadline - clock()):
-            return False
-        attempt.thread.join()
-        if attempt.error is not None:
-            raise attempt.error
-        return True
+        return attempt
 
     def _run(self, attempt: _Attempt) -> None:
         try:
@@ -110,7 +148,7 @@ class StartThreads:
 
     def _report(self, error: Exception, next_step: str) -> None:
         """Log the failure of a start that no call is waiting for."""
-        if self._lifecycle.is_stopped or not self.outage.is_new(repr(error)):
+        if self._lifecycle.is_stopped or not self.outage.is_new(str(error) or repr(error)):
             return
         is_outage = isinstance(error, RetryableError | TimeoutError | ConnectionError)
         if is_outage and not isinstance(error, PermanentError):
@@ -119,3 +157,10 @@ class StartThreads:
             # coord's own errors include the remedy. For any other error, the traceback is the only clue.
             log = _log.error if isinstance(error, CoordError) else _log.exception
             log("%s: cannot start, and runs no background work until this is fixed: %s", self._lifecycle.name, error)
+
+
+def _poll(bell: Bell, predicate: Callable[[], bool], seconds: float) -> None:
+    """Wait up to `seconds` for a `predicate` that can also become true without a ring of `bell`."""
+    deadline = clock() + seconds
+    while not predicate() and clock() < deadline:
+        wait_for(bell, predicate, min(_POLL_SECONDS, deadline - clock()))

@@ -79,6 +79,7 @@ def open(
         process after 10 s of CPU-bound threads, unless that process could interfere with the application.
     lazy: defer startup until the first use, which then raises any startup errors. This suits modules that are also
         imported by processes that never use the group. Volunteering for an election does not count as a use.
+        `Coordinator.wait` and `Election.run` retry a start that fails because of an outage.
     serve: whether this process runs schedules, leader hooks and shard functions. With None it does, unless it is known
         not to be a long-lived worker, like gunicorn's master or a pool process. The environment variable COORD_SERVE
         (1, 0 or auto) takes precedence.

@@ -183,7 +183,10 @@ class Coordinator:
         return await self._bridge.wait(partial(self.sync.wait_ready, timeout))
 
     async def wait(self, timeout: float | timedelta | None = -1) -> bool:
-        """Wait until this coordinator has stopped. Returns False after `timeout` seconds; -1 waits forever."""
+        """Wait until this coordinator has stopped. Returns False after `timeout` seconds; -1 waits forever.
+
+        Without a timeout, a call that has to start the coordinator retries while the group is unavailable.
+        """
         waiter = closing.stop_waiter(self._caller)
         return await self._bridge.wait(partial(coordinators.wait_for_stop, self._caller, waiter, timeout))
 

@@ -38,6 +38,7 @@ class Steps:
         """Hold the work back during the application's startup."""
         bridge_of(self._here).callbacks.bind(replace=True)
         self._caller.serving.suspend("the application is starting")
+        self._caller.serving.is_in_lifespan_startup = True
         if not self._caller.lifecycle.is_restartable:
             await self._here.start()  # a Node or a Client cannot start in the background
             return
@@ -47,6 +48,7 @@ class Steps:
                 await bridge_of(self._here).await_start(self._connect_seconds)
 
     def serve(self) -> None:
+        self._caller.serving.is_in_lifespan_startup = False
         bind_handles(self._caller)
         self._caller.serving.suspend("")
         if self._serves:
@@ -61,6 +63,7 @@ class Steps:
             await bridge_of(self._here).end_work(finishing.finish, caller, FINISH_SECONDS)
 
     async def stop(self) -> None:
+        self._caller.serving.is_in_lifespan_startup = False
         await self._here.stop()
         self._caller.serving.suspend("")
 

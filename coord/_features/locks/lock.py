@@ -219,6 +219,9 @@ class Lock:
             also waits up to `session_ttl` for the lease of a holder that died while no other process was running.
             A process that started after a restart of PostgreSQL waits for the delay that follows the restart.
 
+        If the call has to start the coordinator, it raises the error of a failed start. However, while a server such
+        as gunicorn is loading the application, a call without a timeout retries until the group is available.
+
         Raises AlreadyHeld if this handle already holds or is acquiring the lock, or if the caller is inside a `with`
         block of the same lock and would deadlock. Raises ConfigurationError if other handles use the lock with a
         different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
@@ -536,9 +539,13 @@ class Acquisition:
             if not lost:
                 return
 
+    def retries_start(self) -> bool:
+        return self.waits_forever and self._lock._caller.serving.locks_outlast_outage()
+
     def _await_start(self, deadline: float) -> float | None:
         """Start a lazy or forked coordinator. Return the remaining seconds, or None if the lock has timed out."""
         caller = self._lock._caller
+        caller.lifecycle.outlast_outage(self.retries_start)
         if not caller.try_start(max(0.0, deadline - clock()))[0]:
             if not self._waits:
                 raise caller.still_starting()

@@ -213,9 +213,17 @@ class Lifecycle:
         forks.run_missed_hooks()
         if not self.start_pending or self._is_inside_start or is_awaited():
             return True
-        self._threads.outlast_outage(is_wanted, self._timeout)
-        has_run = self._caller.loop is not None and not self.start_pending
-        return is_wanted() and (has_run or not self.is_stopped)
+        try:
+            self._threads.outlast_outage(is_wanted, self._timeout)
+        except (ClosedError, Unavailable):
+            if not self._is_stopped_before_run:
+                raise
+        return is_wanted() and not self._is_stopped_before_run
+
+    @property
+    def _is_stopped_before_run(self) -> bool:
+        # A start that fails late also ends in STOPPED, but keeps its loop.
+        return self.state is State.ABORTING or (self.is_stopped and self._caller.loop is None)
 
     def connect_soon(self) -> None:
         """Start a waiting coordinator in the background, and retry until it runs or is stopped. Never blocks."""

@@ -16,7 +16,7 @@ from coord._client.loop import Loop
 from coord._platform import forks, variables
 from coord._platform.clock import clock
 from coord._platform.logs import Log
-from coord._process import delayed, frameworks, uwsgi
+from coord._process import delayed, frameworks, gunicorn, uwsgi
 from coord._process.who_serves import Decision, Evidence, Facts, decide
 from coord._records.work import Work, description_of
 from coord.errors import ConfigurationError, CoordError
@@ -73,6 +73,8 @@ class Serving:
         self._suspended = ""
         #: By process id, until when a plugin's wait for the application's startup counts as loading.
         self._startup_deadlines: dict[int, float] = {}
+        #: An ASGI plugin is waiting for the startup of the application's lifespan.
+        self.is_in_lifespan_startup = False
         self.test_kit: KitMode | None = None
         #: Returns the unserved work without starting the coordinator, or raises CoordError. None for a Node.
         self.ask_group: Callable[[], list[str]] | None = None
@@ -128,6 +130,13 @@ class Serving:
     def is_loading(self) -> bool:
         """Whether a server is still starting the application, which may include a long migration."""
         return frameworks.is_loading() or clock() < self._startup_deadlines.get(os.getpid(), -math.inf)
+
+    def locks_outlast_outage(self) -> bool:
+        """Return whether a lock without a timeout retries the start, because its error could halt a whole server.
+
+        uvicorn ignores signals during a lifespan's startup, so a wait there needs gunicorn, which kills such a worker.
+        """
+        return frameworks.is_loading() or (self.is_in_lifespan_startup and gunicorn.is_worker())
 
     def begin_startup(self) -> None:
         """Record that a plugin will start the work once the application has started."""

@@ -13,7 +13,7 @@ from coord._platform.clock import clock
 from coord._platform.logs import Log
 from coord._platform.threads import Bell, start_thread, wait_for
 from coord._process import uwsgi
-from coord.errors import ClosedError, CoordError, PermanentError, RetryableError, Unavailable
+from coord.errors import CoordError, PermanentError, RetryableError, Unavailable
 
 _log = Log("coord.host")
 
@@ -90,10 +90,8 @@ class StartThreads:
         while lifecycle.start_pending and not is_abandoned():
             try:
                 await_attempt()
-            except (ClosedError, Unavailable) as error:
-                if lifecycle.is_stopped:
-                    return
-                if isinstance(error, PermanentError):
+            except Unavailable as error:
+                if lifecycle.is_stopped or isinstance(error, PermanentError):
                     raise
                 self.outage.report(lifecycle.name, str(error))
                 _poll(self._stop_ended, is_abandoned, _RETRY_MIN)

@@ -20,7 +20,10 @@ import coord, coord.aio, coord.contrib.asgi
 
 here = coord.from_env(registry=None)
 if "SHORT_ATTEMPTS" in os.environ:
-    here._caller.lifecycle._timeout = 1.0
+    lifecycle = here._caller.lifecycle
+    begin_run = lifecycle.runs.begin_run
+    # A busy machine may need the whole timeout once the member listens.
+    lifecycle.runs.begin_run = lambda timeout: begin_run(timeout if os.path.exists("member") else 1.0)
 """
 WSGI = """
 with here.lock("migrate"):
@@ -52,9 +55,9 @@ SERVERS = {
     "lifespan": (ASGI, f"{GUNICORN} --workers 2 -k uvicorn.workers.UvicornWorker", ["gunicorn", "uvicorn", "fastapi"]),
     "uvicorn": (ASGI, "uvicorn shop:app --uds {socket}", ["uvicorn", "fastapi"]),
     "uwsgi": (WSGI, f"{UWSGI} --lazy-apps --module shop:app", ["pyuwsgi"]),
+    "uwsgi-master": (WSGI, f"{UWSGI} --py-call-uwsgi-fork-hooks --module shop:app", ["pyuwsgi"]),
 }
-#: Only the failure of a whole attempt is logged in these words.
-FAILED_ATTEMPT = "safe to retry. Locks, writes and jobs wait. Retrying."
+FAILED_ATTEMPT = "cannot use its group"
 
 
 def serve(directory, kind, **variables):
@@ -94,8 +97,9 @@ def test_a_signal_ends_a_waiting_server(directory, kind, number):
 
 
 @pytest.mark.slow
-def test_uvicorn_alone_fails_its_startup(directory):
-    with serve(directory, "uvicorn", SHORT_ATTEMPTS="1") as server:
+@pytest.mark.parametrize("kind", ["uvicorn", "uwsgi-master"])
+def test_a_server_that_would_ignore_signals_fails_its_startup(directory, kind):
+    with serve(directory, kind, SHORT_ATTEMPTS="1") as server:
         assert server.process.wait(MAX_WAIT) != 0
         assert "Unavailable" in server.log()
 

@@ -101,5 +101,5 @@ def test_the_manual():
 
 def test_stale_names_are_detected():
     assert exists("Replica.iterate") and exists("coord.Lock.acquire") and exists("coord._member.replica")
-    for name in ("stand_in", "Ask", "Replica.acquire", "coord.Replica", "coord._member.lock_table"):
+    for name in ("stand_aside_now", "Ask", "Replica.acquire", "coord.Replica", "coord._member.lock_table"):
         assert not exists(name), name

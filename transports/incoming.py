@@ -347,6 +347,8 @@ class IncomingConnections:
                 received = 0
                 if sys.platform == "linux" and not is_unix:
                     info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RECEIVED_AT + 8)
+                    if len(info) < _RECEIVED_AT + 8:
+                        return 0  # emulators such as qemu-user, and old kernels, do not report the count
                     (received,) = struct.unpack_from("=Q", info, _RECEIVED_AT)
                 return abs(received - unread_bytes(connection))
         except OSError:

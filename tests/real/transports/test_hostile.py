@@ -239,6 +239,18 @@ def test_a_large_stream_is_not_mistaken_for_an_endless_message(
     assert_serves(member, peer)
 
 
+def test_a_short_tcp_info_is_ignored(victim: tuple[Member, Member], monkeypatch: pytest.MonkeyPatch) -> None:
+    member, peer = victim
+    monkeypatch.setattr(incoming, "_RECEIVED_AT", 1000)  # beyond the end of what the kernel returns
+    connections = member.transport._incoming
+    accepted = connections.count_accepted()
+    with dial(member):
+        until(lambda: connections.count_accepted() > accepted, member)
+        connections._check_all(time.monotonic(), lambda: False, 0)
+    assert not member.transport.dropped()["endless"]
+    assert_serves(member, peer)
+
+
 def test_a_flood_delays_no_peer(victim: tuple[Member, Member], dealer: zmq.Socket[bytes]) -> None:
     """What a peer says is taken in turn with what is waiting of others, and not behind it: a heartbeat is not late."""
     member, peer = victim

@@ -158,6 +158,7 @@ class Opened(Client):
         self._backend = backend = SharedBackend(
             self, config, mode=mode, healthcheck=healthcheck, cache=cache, process=plain(process)
         )
+        backend.needs_metrics = not lazy
         self._config = backend.config
         new_client = partial(Client, attach_address(str(backend.config.data_dir)), group=config.group)
         self._caller.serving.ask_group = partial(ask_group, self._caller, new_client)

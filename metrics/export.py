@@ -6,10 +6,9 @@ import, so the application must be able to set that variable, or apply gevent's 
 
 from __future__ import annotations
 
-import errno
 import socket
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -24,6 +23,7 @@ from coord.transports.address import Address, parse_bind
 if TYPE_CHECKING:
     from coord.metrics.collector import MetricsSource, Registry
     from coord.metrics.http import Health
+    from coord.metrics.siblings import SiblingSource
 
 _log = Log("coord.host")
 
@@ -31,6 +31,8 @@ _log = Log("coord.host")
 _importing = forks.ForkGuard()
 #: Held during writes to `PROMETHEUS_MULTIPROC_DIR`, where coordinators with the same name share their files.
 _mirroring = forks.ForkGuard()
+#: The number of consecutive failures to listen that cause a warning. A process that is exiting keeps its port briefly.
+_WARNING_ATTEMPTS = 5
 
 
 def parse_metrics_address(metrics: int | str | None) -> Address | None:
@@ -80,6 +82,21 @@ def _warn_once(message: str) -> None:
     _log.warning("%s", message)
 
 
+@contextmanager
+def starting_metrics(*, required: bool) -> Iterator[None]:
+    """Log and suppress any error of the block, unless the metrics are `required`."""
+    try:
+        yield
+    except Exception as error:
+        reraise_interrupt(error)
+        if required:
+            raise
+        _log.exception(
+            "Cannot export metrics. Coordination continues, but metrics or health checks may be missing. Fix the "
+            "cause, and restart this process."
+        )
+
+
 def expose(
     source: MetricsSource,
     registry: Registry | Unset | None,
@@ -88,6 +105,7 @@ def expose(
     *,
     mirror: bool = True,
     retries: list[Callable[[], None]] | None = None,
+    share: bool = False,
 ) -> Callable[[], None]:
     """Export `source` through `registry`, and return a function that stops the export.
 
@@ -95,9 +113,9 @@ def expose(
     the whole registry at that address. Raises ConfigurationError if the address is in use.
 
     mirror: also write to `PROMETHEUS_MULTIPROC_DIR`, if it is set. Only one process of a node may do that.
-    retries: a list of functions that run periodically. If it is given and the address is in use, a function is added
-        that starts the server when the address is free. The processes that share the address export each other's
-        metrics.
+    retries: a list of functions that run periodically. If it is given, an unusable address is not an error. A function
+        is added that starts the server as soon as possible.
+    share: with `retries`, the processes that compete for the address export each other's metrics.
     """
     if not load(registry, address):
         return _nothing
@@ -106,12 +124,10 @@ def expose(
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
     sibling = None
-    if address is not None and address.port and retries is not None:
+    if share and address is not None and address.port and retries is not None:
         sibling = siblings.SiblingSource(source.group, source.name, source.read, address.text)
     collector.register(sibling or source, chosen)
     shared = None
-    if mirror and collector.is_multiprocess():
-        shared = multiprocess.MultiprocessWriter(source, _mirroring)
 
     def unexport() -> None:
         collector.unregister(sibling or source, chosen)
@@ -120,18 +136,25 @@ def expose(
         if shared is not None:
             shared.close()
 
-    if address is None or health is None:
-        return unexport
+    close: Callable[[], None] = unexport
     try:
+        if mirror and collector.is_multiprocess():
+            with starting_metrics(required=retries is None):
+                shared = multiprocess.MultiprocessWriter(source, _mirroring)
+        if address is None or health is None:
+            return unexport
         if retries is None:
             return _serve(address, health, chosen, unexport)
+        port = _RetriedPort(address, health, chosen, unexport, sibling)
+        close = port.close
+        port.listen()
+        retries.append(port.listen)
         if sibling is not None:
-            sibling.start()
-        port = _SharedPort(address, health, chosen, unexport)
-        retries.append(port.retry)
-        return port.close
+            with starting_metrics(required=False):
+                sibling.start()
+        return close
     except BaseException:
-        unexport()
+        close()
         raise
 
 
@@ -170,32 +193,57 @@ def _serve(address: Address, health: Health, registry: Registry, unexport: Calla
     return close
 
 
-class _SharedPort:
-    """Serves at an address for which several processes compete, whenever no other process has it."""
+class _RetriedPort:
+    """Serves at an address as soon as that is possible, and warns once if the address remains unusable."""
 
-    def __init__(self, address: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> None:
-        """Start serving if the address is free. Raises ConfigurationError if it cannot be used for another reason."""
+    def __init__(
+        self,
+        address: Address,
+        health: Health,
+        registry: Registry,
+        unexport: Callable[[], None],
+        sibling: SiblingSource | None,
+    ) -> None:
+        """Resolve the address, because `listen` must not wait for DNS. Raises OSError if the host is unknown."""
         if not address.numeric and address.host != "*":
-            with suppress(OSError):  # `retry` must not wait for DNS
-                address = address._replace(host=socket.gethostbyname(address.host))
+            address = address._replace(host=socket.gethostbyname(address.host))
+        self._address = address
         self._serve = partial(_serve, address, health, registry, unexport)
-        self._close, self._waiting, self._lock = unexport, True, new_rlock()
+        self._close = unexport
+        self._sibling = sibling
+        self._waiting = True
+        self._failures = 0
+        self._has_warned = False
+        self._lock = new_rlock()
+
+    def listen(self) -> None:
+        """Try to start the server, unless it has already been started."""
+        if not self._waiting:
+            return
         try:
-            self._listen()
-        except ConfigurationError as error:
-            if getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
-                raise
-            _log.debug("Another process serves metrics on %s. This process takes over if that one exits.", address.text)
+            with self._lock:
+                if self._waiting:
+                    self._close = self._serve()
+                    self._waiting = False
+                    if self._has_warned:
+                        _log.info("Now serving metrics and health checks on %s.", self._address.text)
+        except (ConfigurationError, RuntimeError) as error:  # RuntimeError at the thread limit
+            reraise_interrupt(error)
+            self._count_failure(str(error.__cause__ or error))
+        if self._sibling is not None:
+            self._sibling.is_waiting = self._waiting
 
-    def _listen(self) -> None:
-        with self._lock:
-            if self._waiting:
-                self._close, self._waiting = self._serve(), False
-
-    def retry(self) -> None:
-        if self._waiting:
-            with suppress(ConfigurationError, RuntimeError):  # still in use, or at the thread limit
-                self._listen()
+    def _count_failure(self, reason: str) -> None:
+        is_served = self._sibling is not None and self._sibling.is_served
+        self._failures = 0 if is_served else self._failures + 1
+        if self._failures >= _WARNING_ATTEMPTS and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "Cannot listen on %s for metrics and health checks (%s). Coordination continues, and the port opens "
+                "as soon as it is available. Give each application its own port in metrics= or COORD_METRICS.",
+                self._address.text,
+                reason,
+            )
 
     def close(self) -> None:
         with self._lock:

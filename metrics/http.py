@@ -221,7 +221,11 @@ class Server(ThreadingMixIn, WSGIServer):
 
         self.set_app(guarded_app)
         self._thread = threading.Thread(target=self.serve_forever, name=f"coord-http-{port}", daemon=True)
-        self._thread.start()
+        try:
+            self._thread.start()
+        except RuntimeError:
+            self.server_close()  # otherwise the next attempt would find the port in use
+            raise
 
     def close(self) -> None:
         """Stop the server. No client can connect after this returns. Blocks for at most half a second."""

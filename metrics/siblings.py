@@ -29,6 +29,9 @@ _log = Log("coord.metrics")
 _INTERVAL_SECONDS = 1.0
 #: A process that has not updated its metrics for this many seconds is dead or paused, so they are no longer exported.
 STALE_SECONDS = 10.0
+#: Ends the file name of a process that does not have the port. The content has no room for this, because earlier
+#: releases read it too.
+_WAITING = "-waiting"
 
 
 class Sibling(NamedTuple):
@@ -54,7 +57,11 @@ class SiblingSource(PeriodicWriter):
         identity = repr((user_id(), socket.gethostname(), address))
         digest = hashlib.sha256(identity.encode()).hexdigest()[:16]
         self._path = Path(temporary_root(), f"coord-metrics-{digest}")
-        self._file_name = os.urandom(8).hex()
+        self._stem = self._file_name = os.urandom(8).hex()
+        #: Set while this process does not have the port.
+        self.is_waiting = False
+        #: Whether a sibling had the port at the last check, while this process was waiting.
+        self.is_served = True
         self._written = b""
 
     def siblings(self) -> list[Sibling]:
@@ -65,7 +72,7 @@ class SiblingSource(PeriodicWriter):
         with suppress(OSError):  # the thread logs the problem
             for path in self._directory().iterdir():
                 with suppress(OSError, ValueError, TypeError):  # just removed, or damaged
-                    if path.name != self._file_name and not path.suffix and not _is_stale(path):
+                    if not path.name.startswith(self._stem) and not path.suffix and not _is_stale(path):
                         group, name, numbers = msgpack.unpackb(_read(path), use_list=False, strict_map_key=False)
                         found.append(Sibling(group, name, numbers))
         return found
@@ -86,8 +93,22 @@ class SiblingSource(PeriodicWriter):
             (self._directory() / self._file_name).unlink()
             self._directory().rmdir()
 
+    def _has_serving_sibling(self) -> bool:
+        with suppress(OSError):
+            for path in self._directory().iterdir():
+                with suppress(FileNotFoundError):
+                    if not path.name.endswith(_WAITING) and not path.suffix and not _is_stale(path):
+                        return True
+        return False
+
     def _write(self) -> None:
-        path = self._directory(create=True) / self._file_name
+        path = self._directory(create=True) / (self._stem + _WAITING if self.is_waiting else self._stem)
+        if path.name != self._file_name:
+            with suppress(FileNotFoundError):
+                files.replace(str(path.with_name(self._file_name)), str(path))
+            self._file_name = path.name
+        if self.is_waiting:
+            self.is_served = self._has_serving_sibling()
         content = msgpack.packb((self.group, self.name, self.read()))
         if not path.exists():
             # Dead processes accumulate only as new ones start.

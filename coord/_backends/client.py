@@ -40,7 +40,7 @@ from coord._process import shutdown, startups
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
 from coord.metrics.default_registry import Registry, Unset
-from coord.metrics.export import expose, load, parse_metrics_address
+from coord.metrics.export import expose, load, parse_metrics_address, starting_metrics
 from coord.metrics.local import LocalSource
 from coord.options import KEY_BYTES_MAX
 from coord.transports.address import parse_peer
@@ -71,8 +71,8 @@ class ClientBackend(BaseBackend):
     _work_over = True
     #: The prefix of the names of forked children, or None to use the default name.
     _stem: str | None = None
-    #: Whether other processes of the application have the same `metrics` address.
-    _shares_port = False
+    #: Whether a start fails if the metrics cannot be served. A lazy start must not, because it may be part of any call.
+    needs_metrics = True
     #: Unregisters the metrics.
     _unexpose: Callable[[], None] | None = None
 
@@ -122,7 +122,9 @@ class ClientBackend(BaseBackend):
 
     def share_with_children(self, stem: str | None, registry: Registry | Unset | None) -> None:
         """Make the client lazy and restartable, and let each forked child continue under the name `stem-PID`."""
-        self._stem, self._registry, self._shares_port = stem, registry, True
+        self._stem = stem
+        self._registry = registry
+        self.needs_metrics = False
         self._caller.lifecycle.make_restartable(lazy=True, attach=True)
 
     def begin_run(self, timeout: float) -> None:
@@ -133,7 +135,8 @@ class ClientBackend(BaseBackend):
         deadline, pid = loop.clock() + timeout, os.getpid()
         try:
             loop.start(timeout)
-            self._start_metrics(loop)
+            with starting_metrics(required=self.needs_metrics):
+                self._start_metrics(loop)
             with startups.awaiting_group(), startups.interrupted_by(partial(loop.stop_soon, _ABORT_SECONDS)):
                 is_attached = self._await_attached(loop, deadline)
             if not is_attached:
@@ -164,8 +167,8 @@ class ClientBackend(BaseBackend):
         if load(self._registry, self._site):
             source = LocalSource(self._caller.group, self._caller.name, self._make_reader(loop))
             loop.periodic_tasks.append(source.catch_up)
-            retries = loop.periodic_tasks if self._shares_port else None
-            self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries)
+            retries = None if self.needs_metrics else loop.periodic_tasks
+            self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries, share=True)
             loop.keep_alive = self._caller  # only `stop` takes it out of the registry
 
     def _make_reader(self, loop: Loop) -> WorkerReader:

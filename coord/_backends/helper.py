@@ -20,7 +20,7 @@ from typing import Any
 import msgpack
 
 import coord.errors as errors
-from coord._backends.member_config import MemberConfig
+from coord._backends.member_config import MemberConfig, StartPolicy
 from coord._consensus.security.keys import Keys
 from coord._features.calls.status import Member, Status
 from coord._platform import logs
@@ -32,7 +32,7 @@ from coord._platform.spawn import PythonProcess, SpawnError
 from coord._platform.threads import ReentrantEvent, start_thread
 from coord._process import startups
 from coord.errors import ClosedError, CoordError, Unavailable
-from coord.metrics.export import expose
+from coord.metrics.export import expose, starting_metrics
 from coord.metrics.shared import SharedSource
 from coord.options import Options
 from coord.peer_list import DnsName
@@ -106,6 +106,7 @@ class Helper:
         """Create the handle. It takes the same arguments as `HostMember`, which must already be validated."""
         self.name = name
         self.group = config.group
+        self.policy = StartPolicy(needs_metrics=False)
         self._registry = config.registry
         self._unexpose: Callable[[], None] | None = None
         self._source = SharedSource(config.group, name, str(config.data_dir))
@@ -141,14 +142,17 @@ class Helper:
     def start(self, timeout: float) -> None:
         """Start the member, after `load`. Raises the errors of `coord.Node.start`."""
         try:
-            self._send(START, tuple(this_process() or ()), timeout, self._row)
+            self._send_start(timeout)
             with startups.interrupted_by(self._answered.set):
                 has_answered = self._answered.wait(timeout)
+                while not has_answered and self.policy.is_extended():
+                    has_answered = self._answered.wait(max(timeout, _SLACK))
             if not has_answered:
                 raise Unavailable(f"the helper process for member {self.name!r} was not ready within {timeout:g} s")
             if self._error is not None:
                 raise self._error
-            self._unexpose = expose(self._source, self._registry)
+            with starting_metrics(required=self.policy.needs_metrics):
+                self._unexpose = expose(self._source, self._registry)
         except BaseException:
             self.stop(0.0)
             raise
@@ -169,7 +173,7 @@ class Helper:
         try:
             with ignoring(TimeoutError):
                 process.wait_imported(deadline - clock())
-                self._send(START, tuple(this_process() or ()), max(0.0, deadline - clock()), self._row)
+                self._send_start(max(0.0, deadline - clock()))
                 for kind, *rest in receive(read):
                     if kind == FAILED:
                         raise rebuild(*rest)
@@ -215,6 +219,10 @@ class Helper:
         """Block until the helper process has ended, then raise an error that gives the reason."""
         self._over.wait()
         raise self._error or CoordError(f"the helper process for member {self.name!r} has died")
+
+    def _send_start(self, timeout: float) -> None:
+        row = {**self._row, "needs_metrics": self.policy.needs_metrics, "extends": self.policy.extends is not None}
+        self._send(START, tuple(this_process() or ()), timeout, row)
 
     def _send(self, *message: Any) -> None:
         assert self._process is not None, "load() must be called first"

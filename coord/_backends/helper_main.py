@@ -18,6 +18,7 @@ import msgpack
 
 from coord._backends.helper import ENDED, FAILED, LOG, READY, REPORTED, STOP, describe, from_row, receive
 from coord._backends.host import HostMember
+from coord._backends.member_config import StartPolicy
 from coord._backends.metric_readers import MemberReader
 from coord._platform.mutexes import new_lock
 from coord._platform.posix import os, select
@@ -72,7 +73,12 @@ def serve(incoming: int, sender: WorkerSender, reporter: Reporter) -> int:
     _, worker, timeout, row = first
     try:
         attach, publish = row.pop("attach"), row.pop("publish", False)
+        policy = StartPolicy(
+            needs_metrics=row.pop("needs_metrics", True),
+            extends=partial(_is_worker_waiting, incoming) if row.pop("extends", False) else None,
+        )
         member = HostMember(attach, from_row(row), publish=publish)
+        member.policy = policy
         member.start(timeout)
     except Exception as error:
         sender.send(FAILED, *describe(error))
@@ -99,6 +105,13 @@ def serve(incoming: int, sender: WorkerSender, reporter: Reporter) -> int:
     _wait(asleep, ProcessIdentity(*worker) if worker else None)
     member.stop(timeouts[-1])
     return 0
+
+
+def _is_worker_waiting(incoming: int) -> bool:
+    """Return whether the worker still awaits the start. Otherwise it has sent STOP, or its stream has ended."""
+    poll = select.poll()
+    poll.register(incoming, select.POLLIN)
+    return not poll.poll(0)
 
 
 def _answer_until_stop(requests: Iterator[Any], sender: WorkerSender, read: Callable[[], tuple[Any, ...]]) -> float:

@@ -13,7 +13,7 @@ import os
 import random
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -23,7 +23,7 @@ from coord._backends.backup.rollback import mark_if_replaced
 from coord._backends.helper import Helper
 from coord._backends.helper_slots import HelperSlots
 from coord._backends.member import MemberBackend
-from coord._backends.member_config import ALONE, MemberConfig
+from coord._backends.member_config import ALONE, MemberConfig, StartPolicy
 from coord._client.loop import Loop
 from coord._client.remote.member_selector import BACKOFF_MAX, BACKOFF_MIN, MemberSelector
 from coord._consensus.storage import directory as directories
@@ -57,7 +57,7 @@ from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thre
 from coord._process import shutdown, startups
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.health import why_not_accepting
-from coord.metrics.export import expose, has_application_metrics, load
+from coord.metrics.export import expose, has_application_metrics, load, starting_metrics
 from coord.metrics.files import MetricsDirectory
 from coord.metrics.shared import Publisher, SharedSource, member_has_port
 from coord.transports.address import parse_peer
@@ -82,7 +82,7 @@ _RESTART_BACKOFF_MIN, _RESTART_BACKOFF_MAX = 1.0, 30.0
 _CHECK_SECONDS, _BUSY_CHECKS = 2.0, 5
 #: Seconds that the member may take for each step of a move: draining, handing its leadership over, and stopping.
 _MOVE_SECONDS = 2.0
-#: Seconds within which a member has to be ready after a takeover.
+#: Seconds within which a member has to be ready after a takeover, unless it is still loading its data.
 _START_SECONDS = 60.0
 #: Seconds that a helper process may take to import coord, before the member runs on a thread instead.
 _LOAD_SECONDS = 15.0
@@ -141,7 +141,7 @@ class HostMember(MemberBackend):
                 lowest = features["elastic groups"]
         versions = WorkerVersions(replica, directory.path, loop.transport.is_worker, lowest)
         versions.update()  # before the first loop iteration, which may raise the cluster protocol version
-        loop.periodic_tasks.append(versions.update)
+        loop.essential_tasks.append(versions.update)
         replica.inbox.rejected_frame_hooks.append(versions.on_rejected_frame)
         return replica
 
@@ -186,19 +186,18 @@ class HostMember(MemberBackend):
         assert self._data_dir is not None
         # The counters continue those of the previous member, which has counted the log that this one has just replayed.
         loop.engine.counters.entries_applied = loop.engine.counters.sessions_expired = 0
-        publisher = Publisher(self._data_dir, self.reader, member=True, has_port=self._site is not None)
-        try:
-            source = SharedSource(self.group, self.name, self._data_dir)
-            unexpose = expose(source, self.config.registry, self._site, self.health(), mirror=self._mirrors)
-        except BaseException:
-            publisher.close()
-            raise
-
-        def close() -> None:
-            unexpose()
-            publisher.close()
-
-        return close
+        required = self.policy.needs_metrics
+        retries = None if required else loop.periodic_tasks
+        source = SharedSource(self.group, self.name, self._data_dir)
+        with ExitStack() as started:
+            with starting_metrics(required=required):
+                publisher = Publisher(self._data_dir, self.reader, member=True, has_port=self._site is not None)
+                started.callback(publisher.close)
+            with starting_metrics(required=required):
+                registry = self.config.registry
+                unexpose = expose(source, registry, self._site, self.health(), mirror=self._mirrors, retries=retries)
+                started.callback(unexpose)
+            return started.pop_all().close
 
     def compare(self, path: str, found: StoredIdentity) -> None:
         """Raise IdentityError if the identity stored at `path` is not this member's. `start` does the same check."""
@@ -260,7 +259,11 @@ class Host:
         self._fruitless = 0
         self._failures = 0
         self._not_before = float("-inf")
+        #: When the quick retries of a taken address started. Only a running member resets it. A taken directory lock
+        #: does not, because workers that fail in turn would keep resetting each other's limit.
         self._dying_since: float | None = None
+        #: Applies to the next member that starts here.
+        self.policy = StartPolicy()
         self._slots = HelperSlots(path)
         self._leaving = ReentrantEvent()
         self._wake = ReentrantEvent()
@@ -291,6 +294,7 @@ class Host:
                 )
             startups.sleep(self._pause())
         self._compare()
+        self.policy = StartPolicy(needs_metrics=False, extends=self._extends_takeover)
         forks.register(self)
         start_thread(self._thread, deadline)
 
@@ -299,6 +303,7 @@ class Host:
         if here != self._attached:
             self._attached = here
             self._silent_since, self._fruitless = clock(), 0
+            self._dying_since = None
             if here:
                 self.problem = None
                 self._slots.end_wait()
@@ -481,6 +486,17 @@ class Host:
             if made is not None and made is not self.member:
                 made.stop(0.0)
 
+    def _extends_takeover(self) -> bool:
+        """Return whether to keep waiting for a slow takeover. Another attempt would load all data again."""
+        if self._leaving.is_set():
+            return False
+        _log.warning(
+            "the member for data_dir %s is still starting. It may be replaying a long log, so this process keeps "
+            "waiting. Check the host's CPU load and disk.",
+            self._path,
+        )
+        return True
+
     def _attempt(self, timeout: float, made: Helper | None = None) -> bool:
         """Try to run the member in this process, and return whether it is running.
 
@@ -491,7 +507,6 @@ class Host:
             # Starting from an empty directory would create a different member, possibly of another group.
             raise directory_lost(self._path)
         if is_locked(self._path):
-            self._dying_since = None
             self._slots.end_wait()
             return False
         member = made or self._make()
@@ -510,6 +525,7 @@ class Host:
         try:
             self._claim_restored_files()
             member = self._candidate = member if is_loaded else self._load(member, timeout)
+            member.policy = self.policy
             member.start(max(0.0, deadline - clock()))
         except (IdentityError, ConfigurationError) as error:
             self._candidate = None
@@ -577,17 +593,14 @@ class Host:
     def _is_transient(self, error: CoordError) -> bool:
         cause = error.__cause__
         if isinstance(error, IdentityError):
-            # The lock is taken.
-            self._dying_since = None
-            return isinstance(cause, BlockingIOError)
-        if isinstance(cause, FileExistsError) and os.path.isdir(cause.filename):
-            return True  # another process made the directory at the same time
-        if getattr(cause, "errno", None) not in (errno.EADDRINUSE, errno.EWOULDBLOCK):
+            return isinstance(cause, BlockingIOError)  # the lock is taken
+        # Another process may have made the directory at the same time.
+        is_race = isinstance(cause, FileExistsError) and os.path.isdir(cause.filename)
+        if not is_race and getattr(cause, "errno", None) not in (errno.EADDRINUSE, errno.EWOULDBLOCK):
             return False
-        # The lock is free, but an address is still in use.
-        if self._dying_since is None:
-            self._dying_since = clock()
-        return clock() < self._dying_since + _DYING_SECONDS
+        if (since := self._dying_since) is None:  # read once, because the client's thread may reset it
+            since = self._dying_since = clock()
+        return clock() < since + _DYING_SECONDS
 
     def _failed(self, error: Exception, what: str) -> None:
         self.problem = error

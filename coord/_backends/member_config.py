@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 import os
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -72,6 +72,20 @@ class MemberConfig:
     leave_on_stop: bool = False
     voters: int | None = None
     on_majority_lost: Literal["wait", "recover"] = "wait"
+
+
+@dataclass(frozen=True, kw_only=True)
+class StartPolicy:
+    """Determines which problems make the start of a member fail."""
+
+    #: Whether the start fails if the metrics cannot be served. Otherwise the member runs without them.
+    needs_metrics: bool = True
+    #: Called whenever the timeout expires while the member is loading its data. If it returns True, the timeout starts
+    #: again.
+    extends: Callable[[], bool] | None = None
+
+    def is_extended(self) -> bool:
+        return self.extends is not None and self.extends()
 
 
 def check_group(group: str) -> None:

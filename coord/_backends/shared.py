@@ -13,7 +13,7 @@ from coord._backends.discovery import with_name
 from coord._backends.elastic_host import ElasticHost, ElasticSelector
 from coord._backends.helper import Helper
 from coord._backends.host import Host, HostMember, HostSelector, attach_address
-from coord._backends.member_config import MemberConfig
+from coord._backends.member_config import MemberConfig, StartPolicy
 from coord._backends.metric_readers import WorkerReader
 from coord._client.loop import Loop
 from coord._client.remote.engine import Remote
@@ -155,6 +155,7 @@ class SharedBackend(ClientBackend):
         self._has_metrics = self._wanted.prepare()
         places = self._data_dir, self._attach
         self._host = self._host_class(self._make_member, *places, self._wanted, self._lost, self._make_helper)
+        self._host.policy = StartPolicy(needs_metrics=self.needs_metrics)
         try:
             self._host.start(timeout)
             self._liveness = LivenessLock(self._data_dir, self._caller.owner.rpartition("~")[2], NEWEST)
@@ -193,6 +194,8 @@ class SharedBackend(ClientBackend):
 
     def forget_run(self, forked: bool) -> None:
         self._host = self._liveness = self._publisher = None
+        if forked:
+            self.needs_metrics = False  # a child starts lazily
         self._take_name(process_name(self._stem) if forked else self._caller.name)
 
     def _start_metrics(self, loop: Loop) -> None:

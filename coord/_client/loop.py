@@ -110,6 +110,8 @@ class Loop:
         self._build: Callable[[Loop, random.Random], Engine] | None = build
         #: Keeps an object alive for as long as the thread runs, even if it has no other references.
         self.keep_alive: object = None
+        #: Called whenever the timeout of `start` expires. If it returns True, the timeout starts again.
+        self.extends_start: Callable[[], bool] = lambda: False
         self._engine: Engine | None = None
         self._proposals: deque[Proposal] = deque()
         self._reads: deque[Read] = deque()
@@ -123,8 +125,13 @@ class Loop:
         self._working_in = 0
         self._timer_numbers = itertools.count()
         self._executors: list[Dispatcher] = []
-        #: Called on the loop thread about once a second, without causing an extra wake-up.
+        #: Called on the loop thread about once a second, without causing an extra wake-up. If a task raises an
+        #: exception, the loop logs it and continues, and calls the task again as usual.
         self.periodic_tasks: list[Callable[[], None]] = []
+        #: Called before the periodic tasks. Correctness depends on these functions, so an exception stops the loop.
+        self.essential_tasks: list[Callable[[], None]] = []
+        #: The failures that have been logged, as the id of the periodic task and the type of the exception.
+        self._logged_failures: set[tuple[int, type[Exception]]] = set()
         self.failed_writes = FailedWrites()
         self._periodic_due = -math.inf
         #: Called once on the loop's thread when it ends, or in a forked child.
@@ -210,11 +217,13 @@ class Loop:
         with server.starting_threads():
             start_thread(self._thread, deadline)
         try:
-            if not self._ready.wait(max(0.0, deadline - self.clock())):
-                raise Unavailable(
-                    f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or it may be "
-                    "replaying a long log."
-                )
+            while not self._ready.wait(max(0.0, deadline - self.clock())):
+                if not self.extends_start():
+                    raise Unavailable(
+                        f"Member {self.name!r} was not ready within {timeout:g} s. Its disk may be slow, or it may be "
+                        "replaying a long log."
+                    )
+                deadline = self.clock() + timeout
         except BaseException:  # including KeyboardInterrupt
             self.stop(0.0)
             raise
@@ -606,8 +615,19 @@ class Loop:
         self.failed_writes.update(
             now, engine.counters.proposals_answered, engine.numbering.given_up, engine.own.is_valid
         )
-        for chore in self.periodic_tasks:
-            chore()
+        for task in self.essential_tasks:
+            task()
+        for task in self.periodic_tasks:
+            try:
+                task()
+            except Exception as error:
+                if (failure := (id(task), type(error))) not in self._logged_failures:
+                    self._logged_failures.add(failure)
+                    _log.exception(
+                        "%s: a periodic task failed. Locks and writes continue, and the task is retried about once a "
+                        "second without further messages. Please report this bug.",
+                        self.name,
+                    )
 
     def _work(self) -> float | None:
         """Process all pending work. Return the deadline of the next loop iteration, or None to run it immediately."""

@@ -89,7 +89,7 @@ class Control:
 
     def _rebind(self, listener: Listener) -> None:
         """Listen again if the socket file was deleted or replaced."""
-        # If the whole data directory is gone, an earlier periodic task has failed the member. Do not recreate anything.
+        # If the whole data directory is gone, an essential task has failed the member. Do not recreate anything.
         if self._loop.engine.failure is not None or not self._lock.acquire(blocking=False):
             return
         try:

@@ -29,6 +29,7 @@ from coord._consensus.wire.peer_messages import (
     Keepalive,
     MemberCondition,
 )
+from coord._member.optional import optional
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
 from coord.transports.base import DOWN, UP, PeerEvent
@@ -118,6 +119,7 @@ class Assessments:
         self._requested_at = -math.inf
         self.request()
 
+    @optional(None)
     def housekeep(self) -> None:
         replica = self._replica
         if replica.core.leading is None:
@@ -150,6 +152,7 @@ class Assessments:
             self._requested_at = replica.now
             replica.send(core.leader, Keepalive(core.term, NO_SESSION, self._number))
 
+    @optional(None)
     def on_report(self, sender: Identity, report: HealthReport) -> None:
         core = self._replica.core
         is_expected = sender.name == core.leader and report.term == core.term and report.number == self._number
@@ -159,6 +162,7 @@ class Assessments:
 
     # -- on the leader
 
+    @optional(None)
     def on_request(self, sender: Identity, request: Keepalive) -> None:
         replica = self._replica
         core = replica.core
@@ -166,6 +170,7 @@ class Assessments:
             self._subscriptions[sender.name] = _Subscription(request.number, replica.now + self._valid_seconds)
             self._report_changes()
 
+    @optional(None)
     def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
         core = self._replica.core
         for event in events:

@@ -28,6 +28,7 @@ from coord._consensus.wire.peer_messages import (
     SurveyReport,
 )
 from coord._member.assessments import Assessments
+from coord._member.optional import optional
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.state import ReplicaState
 from coord._reporting.group_facts import RESTART_SECONDS, Backlog, SurveyFacts
@@ -103,11 +104,13 @@ class Survey:
             self._probed_at = self._replica.now
             self._ask(self._peers(), SURVEY_WITH_PROBES)
 
+    @optional(None)
     def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
         for event in events:
             if event.kind in (UP, DOWN):
                 self._forget_connection(event.peer)
 
+    @optional(None)
     def on_request(self, sender: Identity, request: Keepalive) -> None:
         replica = self._replica
         report = self._own_report(request.number)
@@ -117,6 +120,7 @@ class Survey:
         if request.session == SURVEY_WITH_PROBES:
             self._start_round(_PROBE_SECONDS)
 
+    @optional(None)
     def on_report(self, sender: Identity, report: SurveyReport) -> None:
         now = self._replica.now
         name = sender.name

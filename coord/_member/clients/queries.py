@@ -10,6 +10,7 @@ import json
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
+from inspect import unwrap
 from itertools import count
 from typing import Any
 
@@ -50,6 +51,7 @@ from coord._member.clients.register_calls import RegisterCalls, is_allowed, read
 from coord._member.leader_history import LeaderHistory
 from coord._member.local_copy import FIRST_COPY_SECONDS
 from coord._member.membership_requests import FORCE, LEARNER, MembershipRequest, MembershipRequests
+from coord._member.optional import optional
 from coord._member.registers import Registers
 from coord._member.report import Report
 from coord._member.state import ReplicaState
@@ -75,6 +77,8 @@ _ALIAS_VERSION = 5
 
 #: (status, value)
 Reply = tuple[str, Any]
+#: The reply if a report has failed. A client of any release raises Unavailable for it.
+_NO_REPORT: Reply = LATE, None
 
 
 class _Malformed(Exception):
@@ -459,19 +463,24 @@ class QueryService:
     def _members(self, pending: _Pending) -> Reply:
         return OK, tuple(map(_member_row, self._status.members()[:ROWS_MAX]))
 
+    @optional(_NO_REPORT)
     def _status_page(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._report.build())
 
+    @optional(_NO_REPORT)
     def _health(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._status.poll_facts())
 
+    @optional(_NO_REPORT)
     def _probe_links(self, pending: _Pending) -> Reply:
         self._status.survey.probe_links()
         return OK, None
 
+    @optional(_NO_REPORT)
     def _readiness(self, pending: _Pending) -> Reply:
         return OK, self._connections.readiness()
 
+    @optional(_NO_REPORT)
     def _history(self, pending: _Pending) -> Reply:
         return OK, tuple((-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._leaders.ago())
 
@@ -546,7 +555,7 @@ _ANSWERS: dict[str, Callable[..., Reply | None]] = {
     "change": QueryService._change,
 }
 #: The number of arguments of each query.
-_ARGUMENTS = {name: answer.__code__.co_argcount - 2 for name, answer in _ANSWERS.items()}
+_ARGUMENTS = {name: unwrap(answer).__code__.co_argcount - 2 for name, answer in _ANSWERS.items()}
 
 
 # ---------------------------------------------------------------------------------------------------------------------

@@ -12,7 +12,9 @@ from coord._backends import host, member, shared
 from coord._backends.backup.rollback import RollbackDetector
 from coord._client import loop
 from coord._features.calls.caller import caller_of
+from coord._member.assessments import Assessments
 from coord._member.replica import Replica
+from coord._member.report import Report
 from coord._reporting.monitor import ProblemMonitor
 from coord.metrics import export, http, siblings
 from health.hosts import get
@@ -156,3 +158,16 @@ def test_a_failing_essential_task_stops_the_member(directory, monkeypatch, task)
         running = caller_of(node).loop
         failures.append(fail)
         until(lambda: not running.running, "the member stops")
+
+
+def test_a_failing_report_does_not_stop_the_member(opened, monkeypatch, caplog):
+    here = opened(mode="thread")
+    failures = []
+    with here.lock("held"):
+        monkeypatch.setattr(Report, "build", fail)
+        monkeypatch.setattr(Assessments, "_report_changes", lambda self: failures.append(self) or fail())
+        with pytest.raises(coord.Unavailable):
+            caller_of(here).view.query("report")
+        write_until(here, lambda: len(failures) > 1)
+    assert len(set(failures)) == 1, "a restarted member would have new assessments"
+    assert "internal error" not in caplog.text

@@ -1,0 +1,35 @@
+"""Keeps a bug in a member's reports from stopping the member. No lock or write depends on a report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+from coord._platform.logs import Log
+
+_log = Log("coord.host")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def optional(fallback: T) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Make a function return `fallback` instead of raising an exception. Each type of exception is logged once."""
+
+    def decorate(function: Callable[P, T]) -> Callable[P, T]:
+        logged: set[type[Exception]] = set()
+
+        @wraps(function)
+        def call(*arguments: P.args, **keywords: P.kwargs) -> T:
+            try:
+                return function(*arguments, **keywords)
+            except Exception as error:
+                if type(error) not in logged:
+                    logged.add(type(error))
+                    _log.exception("A health report failed. Locks and writes continue. Please report this bug.")
+                return fallback
+
+        return call
+
+    return decorate

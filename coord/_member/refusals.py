@@ -115,6 +115,8 @@ class Refusals:
                 "member's data directory away, start it with COORD_JOIN=1 (join=True for coord.open and coord.Node), "
                 "and add it with `coord member add`"
             )
+            if replica.seeds.recover:
+                self.reason = f"waiting to join the group that {sender.name} has recovered without it"
         return self._yields
 
     def clear(self) -> None:

@@ -41,6 +41,11 @@ _FAULTS = {
         f"If {{name}} has lost its data, run {_REPLACE}. Otherwise, restart it with its original data directory.",
     ),
 }
+#: The leader cannot distinguish a deleted host from one whose member has stopped itself.
+_ELASTIC_REMEDY = (
+    "If its host is gone, check that enough replicas are running to take its place. Otherwise, run `coord doctor` on "
+    "that host. A member that stopped to prevent split brain stays stopped until you choose which group to keep."
+)
 _LOST_MAJORITY = (
     "Check the other hosts, which may still have a quorum. Start any stopped host, or repair the "
     "network. Use `coord recover` only after you have verified that a majority is stopped and will never return."
@@ -142,7 +147,7 @@ def _fault(name: str, condition: str) -> str:
 def _of_member(name: str, condition: str, facts: GroupFacts) -> Problem:
     kind, _, remedy = _FAULTS.get(condition, _FAULTS[SILENT])
     if facts["is_elastic"] and condition in (SILENT, WRONG_DATA):
-        remedy = "The group replaces it automatically. Check that enough replicas are running."
+        remedy = _ELASTIC_REMEDY
     problem = Problem(kind, Subject("member", name), _fault(name, condition), remedy.format(name=name))
     if condition == BEHIND:
         return problem._replace(text=f"{problem.text} {_progress_of(name, facts)}".strip(), severity=NOTICE)

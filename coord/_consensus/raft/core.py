@@ -270,6 +270,11 @@ class Core(RaftState):
         it."""
         self.election.due = at
 
+    def suspend_campaigns(self, is_suspended: bool) -> None:
+        """Suspend or resume this member's campaigns. They also resume once it has a leader or receives a vote
+        request."""
+        self.election.is_suspended = is_suspended
+
     def snapshot_taken(self, meta: SnapshotMeta) -> None:
         """Record that a snapshot at `meta.index` is durable, and compact the log up to the previous snapshot."""
         previous = self.snapshot.index if self.snapshot else 0

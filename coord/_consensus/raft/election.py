@@ -72,13 +72,14 @@ def schedule_early_campaign(core: RaftState) -> None:
 def may_campaign(core: RaftState) -> bool:
     """Return whether this member may start an election.
 
-    A member may not campaign if it is not a voter, may have lost durable state, has withdrawn, has a negative priority
-    while others can lead, is pulling a snapshot, or has a stalled disk.
+    A member may not campaign if it is not a voter, may have lost durable state, has withdrawn, is suspended, has a
+    negative priority while others can lead, is pulling a snapshot, or has a stalled disk.
     """
     return (
         _is_voter(core)
         and not core.damage
         and not core.withdrawn
+        and not core.election.is_suspended
         and (core.settings.priority >= 0 or core.election.needed)
         and core.pull is None
         and not core.disk_stalled()
@@ -152,6 +153,8 @@ def leader_gone(core: RaftState, peer: str, peer_status: str) -> None:
 
 
 def on_vote_request(core: RaftState, sender: str, message: VoteRequest) -> None:
+    # The sender may lack entries that this member has, in which case only this member can win.
+    core.election.is_suspended = False
     if message.term < core.term:
         # Respond anyway, so that the sender learns the newer term (pitfall 9).
         core.send(sender, VoteResponse(core.term, False, message.pre))

@@ -22,6 +22,8 @@ class ElectionState:
     vetoes: int = 0
     #: Whether a candidate lacked entries that this member has. It then campaigns even with a negative priority.
     needed: bool = False
+    #: Whether the driver has suspended campaigns. A leader or a vote request ends the suspension.
+    is_suspended: bool = False
 
     #: How many more campaigns use a shortened timeout, because the leader's process is known to be gone.
     fast_rounds: int = 0
@@ -38,4 +40,5 @@ class ElectionState:
         self.attempts = 0
         self.vetoes = 0
         self.needed = False
+        self.is_suspended = False
         self.peer_status = ""

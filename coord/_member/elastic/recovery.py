@@ -10,6 +10,8 @@
 
 A survivor supports one candidate at a time, until that candidate gives up or is gone. So two candidates cannot both
 succeed, even with different DNS answers, as long as one survivor is in contact with both.
+
+`restart_check` keeps voters that return after a recovery from reviving the old group.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport, R
 from coord._consensus.wire.version import active, features
 from coord._member.bootstrap import unwritable
 from coord._member.elastic.listed_members import ListedMembers
+from coord._member.elastic.restart_check import RestartCheck
 from coord._member.elastic.survivor_scan import EXPECTED_TIMEOUTS, Response, SurvivorScan
 from coord._member.joining import Joining
 from coord._member.replay import Replayed
@@ -40,6 +43,12 @@ _log = Log("coord.raft")
 #: How long a member must be without a leader before it makes a promise, in multiples of the maximum election timeout
 #: (60 s by default).
 _LEADERLESS = 20
+#: When a restarted member starts to probe, in multiples of the minimum election timeout. Most restarts find a leader
+#: sooner, and need no connection to every address. The others still finish before their first election is due.
+_RESTART_DELAY = 1 / 3
+#: The time between two probes in the same unit: normally, and while an election waits for the responses.
+_INTERVAL = 1 / 2
+_RESTART_INTERVAL = 1 / 6
 
 
 class Recovery:
@@ -68,8 +77,11 @@ class Recovery:
         self._why = ""
         #: The result of `_refusal`, and the last log index for which it holds.
         self._checked = -1, ""
+        self._restart_check = RestartCheck(replica)
         if self._promise.serial:
             replica.core.withdraw(replica.now)
+        elif self._is_lost() and not replica.core.lone:
+            replica.core.suspend_campaigns(True)
 
     def why(self) -> str:
         """Return what the recovery is waiting for, or "" if no recovery is pending. Any thread may call this."""
@@ -86,28 +98,30 @@ class Recovery:
 
     def when_due(self) -> None:
         replica = self._replica
-        shortest, longest = replica.options.election_timeout
+        shortest = replica.options.election_timeout[0]
         if self._dns is not None:
             self._listed.update()
         if not self._is_lost():
             self._lost_at, self._scan, self._due, self._why = None, None, math.inf, ""
         elif self._lost_at is None:
             self._lost_at = replica.now
-            self._due = replica.now + (0 if self._promise.serial else (_LEADERLESS - EXPECTED_TIMEOUTS) * longest)
+            self._due = replica.now + (_RESTART_DELAY * shortest if self._restart_check.is_pending else self._delay())
         due = replica.now >= self._due
         if due:
             assert self._dns is not None
-            self._due = replica.now + shortest / 2
+            self._due = replica.now + shortest * (_RESTART_INTERVAL if self._restart_check.is_pending else _INTERVAL)
             self._scan = self._scan or SurvivorScan(replica, self._joining, self._group, self._address, self._dns)
             self._scan.update()
         self._joining.dial("survivors", {} if self._scan is None else self._scan.dialled)
         if due and self._scan is not None:
             self._scan.probe()
-            self._set_obstacle(self._advance(self._scan))
+            self._evaluate(self._scan)
 
     def step(self, sender: Identity, message: RecoveryProbe | RecoveryReport) -> None:
         replica = self._replica
         if isinstance(message, RecoveryProbe):
+            if self._scan is not None:
+                self._scan.on_probe(sender)
             to, version = sender.incarnation, features["elastic groups"]
             frame = encode(
                 replica.identity, sender.name, self._report(message), recipient_incarnation=to, version=version
@@ -115,6 +129,7 @@ class Recovery:
             replica.reply(replica.route, frame)
         elif self._scan is not None:
             self._scan.on_report(sender, message)
+            self._restart_check.on_report(sender)
 
     def _report(self, probe: RecoveryProbe) -> RecoveryReport:
         replica, promise = self._replica, self._promise
@@ -141,8 +156,21 @@ class Recovery:
         wait = _LEADERLESS * self._replica.options.election_timeout[1]
         return self._promise.serial > 0 or (self._lost_at is not None and self._replica.now >= self._lost_at + wait)
 
-    def _set_obstacle(self, obstacle: str) -> None:
-        why = obstacle and f"the group has no leader, and automatic recovery cannot proceed yet: {obstacle}"
+    def _delay(self) -> float:
+        """Return the seconds without a leader after which this member starts to prepare a recovery."""
+        longest = self._replica.options.election_timeout[1]
+        return 0 if self._promise.serial else (_LEADERLESS - EXPECTED_TIMEOUTS) * longest
+
+    def _evaluate(self, scan: SurvivorScan) -> None:
+        """Act on the probe responses, and report what this member is waiting for."""
+        assert self._lost_at is not None
+        now = self._replica.now
+        why = self._restart_check.advance(scan, now - self._lost_at)
+        if now >= self._lost_at + self._delay() and (obstacle := self._advance(scan)):
+            if not why:
+                why = f"the group has no leader, and automatic recovery cannot proceed yet: {obstacle}"
+            elif self._is_ready() and (incomplete_reason := scan.incomplete_reason()):
+                why = f"{why}. It cannot join yet: {incomplete_reason}"
         if why and why != self._why:
             _log.warning("%s: %s", self._replica.identity.name, why)
         self._why = why

@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from coord._consensus.wire.frame import Identity, group_hash
+from coord._consensus.wire.frame import Identity, group_hash, same_cluster
 from coord._consensus.wire.peer_codec import encode
 from coord._consensus.wire.peer_messages import RecoveryProbe, RecoveryReport
 from coord._consensus.wire.version import features
@@ -56,6 +56,8 @@ class SurvivorScan:
         #: The address and time of each recent probe, by its number.
         self._probes: dict[int, tuple[str, float]] = {}
         self._responses: dict[str, Response] = {}
+        #: When each member of this group last probed this member, by name.
+        self._probed_by: dict[str, float] = {}
 
     def update(self) -> None:
         """Read the latest DNS answer, discard expired probes and responses, and update `dialled`."""
@@ -71,6 +73,7 @@ class SurvivorScan:
         self._responses = {
             key: one for key, one in self._responses.items() if now < one.probed_at + self._valid_seconds
         }
+        self._probed_by = {name: at for name, at in self._probed_by.items() if now < at + self._valid_seconds}
         addresses = [*self._expected, *self._joining.peers().values()]
         self.dialled = {UNNAMED_PREFIX + address: address for address in addresses if address != self._address}
 
@@ -82,6 +85,14 @@ class SurvivorScan:
             self._probes[self._number] = address, replica.now
             probe = RecoveryProbe(0, self._group, self._number)
             replica.send_frame(peer, encode(replica.identity, "", probe, version=features["elastic groups"]))
+
+    def on_probe(self, sender: Identity) -> None:
+        """Expect a response from a member that has sent a probe, even if DNS does not list it yet.
+
+        The sender may have restarted, and concludes from this member's response that the group was not recovered.
+        """
+        if same_cluster(sender, self._replica.identity):
+            self._probed_by[sender.name] = self._replica.now
 
     def on_report(self, sender: Identity, report: RecoveryReport) -> None:
         if (probe := self._probes.pop(report.number, None)) is None:
@@ -95,6 +106,13 @@ class SurvivorScan:
         """Return the valid responses of other processes, as of the last `update`."""
         return [one for one in self._responses.values() if not self._is_own(one.address)]
 
+    def unanswered_reason(self) -> str:
+        """Return "" if every address in the current DNS answer has responded, and otherwise what is missing."""
+        if problem := self._dns_problem():
+            return problem
+        silent = set(self._answer.addresses) - {self._address, *self._responses}
+        return f"no response from {', '.join(sorted(silent))}" if silent else ""
+
     def incomplete_reason(self) -> str:
         """Return why the scan may have missed a running process, or "" if `responses` is complete."""
         if problem := self._dns_problem():
@@ -107,6 +125,8 @@ class SurvivorScan:
                 f"no response from {', '.join(sorted(silent))}, which responded or appeared in DNS within the last "
                 f"{self._expected_seconds:g} s"
             )
+        if running := self._probed_by.keys() - {one.sender.name for one in self._responses.values()}:
+            return f"no response from {', '.join(sorted(running))}, which recently contacted this member"
         if self._replica.now < self._resolving_since + self._expected_seconds:
             return f"this member has been monitoring DNS for less than the required {self._expected_seconds:g} s"
         return ""

@@ -52,6 +52,8 @@ class Checkers(Watcher):
         #: Set by scenarios in which DNS omits running members, or a group recovers: a new group may then start while
         #: members of an earlier one run.
         self.allow_second_group = False
+        #: Whether a group may elect a leader although a later group exists.
+        self.allow_revival = True
         #: The smallest committed set of voters. A scenario may reset it.
         self.fewest_voters = math.inf
         #: Every fencing token, in the order of the grants.
@@ -132,6 +134,8 @@ class Checkers(Watcher):
             and core.term > group.checked_term
         ):
             group.checked_term = core.term
+            is_newest = group is next(reversed(self.groups.values()))
+            self.require(self.allow_revival or is_newest, f"revived group: {process.name} leads a replaced group")
             self.check_writes(process)
 
     # The lock.

@@ -12,6 +12,7 @@ from coord._member.bootstrap import Bootstrap
 from coord._member.elastic import roles
 from coord._member.elastic.discovery import ElasticDiscovery
 from coord._member.elastic.dns_bootstrap import DnsBootstrap
+from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.role_driver import RoleDriver
 from coord._member.elastic.spares import Spares
 from coord._member.leader_tasks import LeaderTasks
@@ -131,6 +132,9 @@ MUTANTS = {
     ),
     "a session may have a longer TTL than the members": Mutant(
         "long_session", "two holders", Edit(LeaderTasks, "_settle_gate", "machine.locks.gate.ttl_max != ttl", "False")
+    ),
+    "a restarted voter campaigns without a check": Mutant(
+        "cold_boot", "revived group", Edit(Recovery, "__init__", "suspend_campaigns(True)", "suspend_campaigns(False)")
     ),
     "the epoch comes from the start of the process": Mutant(
         "late_bootstrap",

@@ -502,6 +502,45 @@ def mixed_recovery(run: Run) -> Results:
     return {"longest wait after the recovery (s)": waited}
 
 
+def cold_boot(run: Run) -> Results:
+    """All hosts lose power. A minority boots first, and the others boot before, during or after its recovery.
+
+    The early hosts may be paused, partitioned or restarting at that moment. The old group must not return once it has
+    been recovered.
+    """
+    sim = run.sim(recover=True, expect=1, voters=(3, 3, 5)[run.seed % 3])
+    rng = sim.rng
+    longest = run.options.election_timeout[1]
+    sim.checkers.allow_second_group = True
+    sim.checkers.allow_revival = False
+    sim.workload.interval = 2.0
+    _serve(sim, sim.voters + rng.choice((0, 0, 1)))
+    sim.run(2 * _REST_INTERVAL)  # a recovery requires that the survivor has seen every member in DNS
+    pods = rng.sample(sim.running(), len(sim.running()))
+    early = pods[: rng.randint(1, sim.voters // 2)]
+    sim.power_off(pods)
+    for pod in early:
+        sim.timeline.after(rng.uniform(0, 1), sim.boot, pod)
+    sim.run(longest * rng.uniform(*rng.choice(((1, 19), (19.5, 21.5), (22, 30), (22, 30)))))
+    silence = longest * rng.uniform(0, 8)
+    fault = rng.choice(("none", "pause", "partition", "restart"))
+    for pod in early:
+        if fault == "pause":
+            sim.pause(pod.name, silence)
+        elif fault == "restart":
+            sim.restart(pod, silence)
+    if fault == "partition":
+        sim.partition(early)
+        sim.timeline.after(silence, sim.heal)
+    spread = rng.choice((0.0, 1.0, 10.0))
+    for pod in pods[len(early) :]:
+        sim.timeline.after(rng.uniform(0, spread), sim.boot, pod, rng.choice((0.0, 2.0)))
+    settled = sim.wait_for(lambda: len(sim.running()) == len(pods) and sim.is_settled(), "the group to settle", 200)
+    sim.wait_for_grant()
+    sim.finish()
+    return {"longest time to settle (s)": settled}
+
+
 def late_bootstrap(run: Run) -> Results:
     """Pods that started before a group bootstrap after it has vanished. Their tokens must be higher."""
     sim = run.sim()
@@ -644,6 +683,7 @@ SCENARIOS: dict[str, Callable[[Run], Results]] = {
         recreate,
         mixed_releases,
         mixed_recovery,
+        cold_boot,
         late_bootstrap,
         long_session,
         long_hold,

@@ -209,6 +209,18 @@ class ElasticSimulation(Simulation):
         pod.rejoining = False
         self.timeline.after(after, self._delete if pod.terminating else self.start_pod, pod)
 
+    def power_off(self, pods: Iterable[Pod]) -> None:
+        """Cut the power of hosts that keep their disks and addresses. DNS omits them until `boot`."""
+        for pod in pods:
+            self.kill(pod.name, power=True)
+            self.zone.remove(pod.address)
+            pod.rejoining = False
+
+    def boot(self, pod: Pod, listed_after: float = 0.0) -> None:
+        """Start a host after `power_off`. DNS lists it after `listed_after` seconds."""
+        self.timeline.after(listed_after, self._list, pod)
+        self.start_pod(pod)
+
     def partition(self, some: Iterable[Pod], others: Iterable[Pod] | None = None) -> None:
         """Cut the links between `some` and `others`, by default all other existing pods. `heal` restores them."""
         names = [pod.name for pod in some]

@@ -185,6 +185,7 @@ KNOWN_FIELDS: dict[type, set[str]] = {
     },
     ElectionState: {
         *("due", "granted", "refused", "attempts", "vetoes", "needed", "fast_rounds", "peer_status", "expect"),
+        "is_suspended",
         "wait_for_all_until",
     },
     PendingWrites: {"reset", "truncate", "appended", "deferred_sends", "saved", "seq", "in_flight"},
@@ -336,6 +337,7 @@ def _check_constants(core: Core) -> None:
     assert core.snapshot is None and core.older_snapshot is None and log.base == 0, "a snapshot"
     assert core.membership_committed == core.history.at(core.commit)[0], "not between two iterations"
     assert not core.damage and not core.withdrawn, "damage"
+    assert not core.election.is_suspended, "only elastic groups suspend campaigns"
     assert core.handed == core.applied == core.commit, "not between two iterations"
     pending = (core._out, core.writes.reset, core.writes.truncate, core.writes.appended, core.writes.deferred_sends)
     assert not any(pending), f"not between two iterations: {pending}"

@@ -167,7 +167,7 @@ def test_a_failing_report_does_not_stop_the_member(opened, monkeypatch, caplog):
         monkeypatch.setattr(Report, "build", fail)
         monkeypatch.setattr(Assessments, "_report_changes", lambda self: failures.append(self) or fail())
         with pytest.raises(coord.Unavailable):
-            caller_of(here).view.query("report")
+            caller_of(here).view.query("report", timeout=0.5)
         write_until(here, lambda: len(failures) > 1)
     assert len(set(failures)) == 1, "a restarted member would have new assessments"
     assert "internal error" not in caplog.text

@@ -7,6 +7,7 @@ import, so the application must be able to set that variable, or apply gevent's 
 from __future__ import annotations
 
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
@@ -204,11 +205,12 @@ class _RetriedPort:
         unexport: Callable[[], None],
         sibling: SiblingSource | None,
     ) -> None:
-        """Resolve the address, because `listen` must not wait for DNS. Raises OSError if the host is unknown."""
-        if not address.numeric and address.host != "*":
-            address = address._replace(host=socket.gethostbyname(address.host))
         self._address = address
-        self._serve = partial(_serve, address, health, registry, unexport)
+        self._serve = partial(_serve, health=health, registry=registry, unexport=unexport)
+        #: Why the address has not been resolved, or "".
+        self._lookup_error = ""
+        self._lookup: threading.Thread | None = None
+        self._resolve()
         self._close = unexport
         self._sibling = sibling
         self._waiting = True
@@ -223,7 +225,8 @@ class _RetriedPort:
         try:
             with self._lock:
                 if self._waiting:
-                    self._close = self._serve()
+                    self._check_resolved()
+                    self._close = self._serve(self._address)
                     self._waiting = False
                     if self._has_warned:
                         _log.info("Now serving metrics and health checks on %s.", self._address.text)
@@ -232,6 +235,23 @@ class _RetriedPort:
             self._count_failure(str(error.__cause__ or error))
         if self._sibling is not None:
             self._sibling.is_waiting = self._waiting
+
+    def _resolve(self) -> None:
+        address = self._address
+        try:
+            if not address.numeric and address.host != "*":
+                self._address = address._replace(host=socket.gethostbyname(address.host))
+            self._lookup_error = ""
+        except OSError as error:
+            self._lookup_error = str(error)
+
+    def _check_resolved(self) -> None:
+        """Raise ConfigurationError after a failed lookup, and repeat it on a thread, because DNS can block."""
+        if error := self._lookup_error:
+            if self._lookup is None or not self._lookup.is_alive():
+                self._lookup = threading.Thread(target=self._resolve, name="coord-metrics-lookup", daemon=True)
+                self._lookup.start()
+            raise ConfigurationError(error)
 
     def _count_failure(self, reason: str) -> None:
         is_served = self._sibling is not None and self._sibling.is_served

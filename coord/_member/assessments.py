@@ -119,7 +119,7 @@ class Assessments:
         self._requested_at = -math.inf
         self.request()
 
-    @optional(None)
+    @optional
     def housekeep(self) -> None:
         replica = self._replica
         if replica.core.leading is None:
@@ -152,7 +152,7 @@ class Assessments:
             self._requested_at = replica.now
             replica.send(core.leader, Keepalive(core.term, NO_SESSION, self._number))
 
-    @optional(None)
+    @optional
     def on_report(self, sender: Identity, report: HealthReport) -> None:
         core = self._replica.core
         is_expected = sender.name == core.leader and report.term == core.term and report.number == self._number
@@ -162,7 +162,7 @@ class Assessments:
 
     # -- on the leader
 
-    @optional(None)
+    @optional
     def on_request(self, sender: Identity, request: Keepalive) -> None:
         replica = self._replica
         core = replica.core
@@ -170,7 +170,7 @@ class Assessments:
             self._subscriptions[sender.name] = _Subscription(request.number, replica.now + self._valid_seconds)
             self._report_changes()
 
-    @optional(None)
+    @optional
     def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
         core = self._replica.core
         for event in events:

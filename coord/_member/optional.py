@@ -14,22 +14,18 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def optional(fallback: T) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Make a function return `fallback` instead of raising an exception. Each type of exception is logged once."""
+def optional(function: Callable[P, T]) -> Callable[P, T | None]:
+    """Make `function` return None instead of raising, so that its query times out. Logs each type of exception once."""
+    logged: set[type[Exception]] = set()
 
-    def decorate(function: Callable[P, T]) -> Callable[P, T]:
-        logged: set[type[Exception]] = set()
+    @wraps(function)
+    def call(*arguments: P.args, **keywords: P.kwargs) -> T | None:
+        try:
+            return function(*arguments, **keywords)
+        except Exception as error:
+            if type(error) not in logged:
+                logged.add(type(error))
+                _log.exception("A health report failed. Locks and writes continue. Please report this bug.")
+            return None
 
-        @wraps(function)
-        def call(*arguments: P.args, **keywords: P.kwargs) -> T:
-            try:
-                return function(*arguments, **keywords)
-            except Exception as error:
-                if type(error) not in logged:
-                    logged.add(type(error))
-                    _log.exception("A health report failed. Locks and writes continue. Please report this bug.")
-                return fallback
-
-        return call
-
-    return decorate
+    return call

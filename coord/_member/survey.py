@@ -104,13 +104,13 @@ class Survey:
             self._probed_at = self._replica.now
             self._ask(self._peers(), SURVEY_WITH_PROBES)
 
-    @optional(None)
+    @optional
     def on_peer_events(self, events: Iterable[PeerEvent]) -> None:
         for event in events:
             if event.kind in (UP, DOWN):
                 self._forget_connection(event.peer)
 
-    @optional(None)
+    @optional
     def on_request(self, sender: Identity, request: Keepalive) -> None:
         replica = self._replica
         report = self._own_report(request.number)
@@ -120,7 +120,7 @@ class Survey:
         if request.session == SURVEY_WITH_PROBES:
             self._start_round(_PROBE_SECONDS)
 
-    @optional(None)
+    @optional
     def on_report(self, sender: Identity, report: SurveyReport) -> None:
         now = self._replica.now
         name = sender.name

@@ -77,8 +77,6 @@ _ALIAS_VERSION = 5
 
 #: (status, value)
 Reply = tuple[str, Any]
-#: The reply if a report has failed. A client of any release raises Unavailable for it.
-_NO_REPORT: Reply = LATE, None
 
 
 class _Malformed(Exception):
@@ -463,24 +461,24 @@ class QueryService:
     def _members(self, pending: _Pending) -> Reply:
         return OK, tuple(map(_member_row, self._status.members()[:ROWS_MAX]))
 
-    @optional(_NO_REPORT)
+    @optional
     def _status_page(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._report.build())
 
-    @optional(_NO_REPORT)
+    @optional
     def _health(self, pending: _Pending) -> Reply:
         return OK, json.dumps(self._status.poll_facts())
 
-    @optional(_NO_REPORT)
+    @optional
     def _probe_links(self, pending: _Pending) -> Reply:
         self._status.survey.probe_links()
         return OK, None
 
-    @optional(_NO_REPORT)
+    @optional
     def _readiness(self, pending: _Pending) -> Reply:
         return OK, self._connections.readiness()
 
-    @optional(_NO_REPORT)
+    @optional
     def _history(self, pending: _Pending) -> Reply:
         return OK, tuple((-1 if ago is None else int(ago * NANOSECONDS), *rest) for ago, *rest in self._leaders.ago())
 

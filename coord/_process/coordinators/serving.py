@@ -136,8 +136,8 @@ class Serving:
 
         uvicorn ignores signals during a lifespan's startup, so a wait there needs gunicorn, which kills such a worker.
         """
-        if uwsgi.is_master():
-            return False  # it ignores SIGTERM while it loads the application, and has no workers to protect yet
+        if uwsgi.is_host() and not uwsgi.is_worker():
+            return False  # its first process ignores SIGTERM while loading, and has no workers to protect yet
         return frameworks.is_loading() or (self.is_in_lifespan_startup and gunicorn.is_worker())
 
     def begin_startup(self) -> None:

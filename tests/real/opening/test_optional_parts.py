@@ -171,3 +171,14 @@ def test_a_failing_report_does_not_stop_the_member(opened, monkeypatch, caplog):
         write_until(here, lambda: len(failures) > 1)
     assert len(set(failures)) == 1, "a restarted member would have new assessments"
     assert "internal error" not in caplog.text
+
+
+def test_the_port_opens_once_its_host_can_be_resolved(opened, port, monkeypatch):
+    def fail_lookup(host):
+        raise socket.gaierror("Temporary failure in name resolution")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(socket, "gethostbyname", fail_lookup)
+        here = opened(lazy=True, mode="thread", metrics=f"localhost:{port}")
+        here.config["started"] = True
+    write_until(here, lambda: get(port, "livez")[0] == 200)

@@ -103,6 +103,7 @@ def test_a_takeover_without_progress_is_abandoned(workers, monkeypatch, caplog):
         patch.setattr(Replica, "session_open", False)
         first.stop(0)
         until(lambda: "Its first write has not completed" in caplog.text, "the failure")
+        monkeypatch.setattr(host, "_START_SECONDS", MAX_WAIT)
     assert second.config.get("count", linearizable=True) == 19
 
 

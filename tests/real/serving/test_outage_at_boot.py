@@ -97,7 +97,7 @@ def test_a_signal_ends_a_waiting_server(directory, kind, number):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["uvicorn", "uwsgi-master"])
+@pytest.mark.parametrize("kind", ["uvicorn", "uwsgi-master", "uwsgi-single"])
 def test_a_server_that_would_ignore_signals_fails_its_startup(directory, kind):
     with serve(directory, kind, SHORT_ATTEMPTS="1") as server:
         assert server.process.wait(MAX_WAIT) != 0

@@ -56,6 +56,7 @@ SERVERS = {
     "uvicorn": (ASGI, "uvicorn shop:app --uds {socket}", ["uvicorn", "fastapi"]),
     "uwsgi": (WSGI, f"{UWSGI} --lazy-apps --module shop:app", ["pyuwsgi"]),
     "uwsgi-master": (WSGI, f"{UWSGI} --py-call-uwsgi-fork-hooks --module shop:app", ["pyuwsgi"]),
+    "uwsgi-single": (WSGI, UWSGI.replace("--master --processes 2", "--module shop:app"), ["pyuwsgi"]),
 }
 FAILED_ATTEMPT = "cannot use its group"
 

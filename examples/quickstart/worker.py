@@ -10,7 +10,7 @@ logging.basicConfig(format="worker %(process)d %(message)s")
 log = logging.getLogger("worker")
 log.setLevel(logging.INFO)
 
-here = coord.from_env(data_dir="shared", metrics=9464)
+here = coord.from_env(data_dir="shared", metrics=9464, stop_on_sigterm=True)
 
 
 @here.on_leader
@@ -34,9 +34,17 @@ def flag_changed(event):
     log.info("sees %s = %s", event.key, event.value)
 
 
-with suppress(KeyboardInterrupt), here:
-    here.config.watch("flags/", callback=flag_changed)
+watch = None
+with suppress(KeyboardInterrupt):
     while True:
-        if not here.config.get("flags/paused"):
-            write_invoice()
+        try:
+            if watch is None:
+                here.start()
+                watch = here.config.watch("flags/", callback=flag_changed)
+            if not here.config.get("flags/paused"):
+                write_invoice()
+        except coord.PermanentError:  # such as a wrong password
+            raise
+        except coord.CoordError as error:  # an outage, or a lost lock
+            log.warning("continues after an error: %s", error)
         time.sleep(1)

@@ -103,7 +103,8 @@ def test_the_readme_program_survives_a_kill_and_ends_on_ctrl_c(project: Path) ->
             second.expect("(?s)is the leader.*report for")
             second.press_ctrl_c()
             second.wait()
-            assert "KeyboardInterrupt" in second.output
+            assert second.process.returncode == 0
+            assert "Traceback" not in second.output
 
 
 @pytest.mark.parametrize(

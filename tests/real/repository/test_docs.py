@@ -40,6 +40,7 @@ postgres://10.0.0.5/orders 30 True
 changed meanwhile: postgres://10.0.0.6/orders
 True False
 put db/url postgres://10.0.0.6/orders
+idle
 """,
     "config-details": "",
     "elections": "done\nTrue\n",
@@ -91,7 +92,9 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
     if page == "locks":  # frameworks/test_django_plugin.py runs the examples that need a project
         code = [block for block in code if "from shop." not in block]
-    assert forked_output("\n".join(code), workdir) == PRINTS[page]
+    # test_outages.py runs the programs that wait forever as printed.
+    ending = "here.wait(1); here.stop()" if page == "schedules" else "here.start()"
+    assert forked_output("\n".join(code).replace("here.wait()", ending), workdir) == PRINTS[page]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -99,7 +102,7 @@ def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path)
 
 
 def test_the_leader_loops_run(workdir: Path) -> None:
-    first, second, _ = blocks(read("elections"))
+    first, second, _ = blocks(read("elections").replace("here.wait()", "here.start()"))
     wait = """
 for key in "poller", "refunds/poller":
     with here.config.watch(key) as events:
@@ -141,7 +144,7 @@ here.stop()
 
 
 def test_the_code_for_shards(workdir: Path) -> None:
-    first, checkpoint = blocks(read("shards"))
+    first, checkpoint = blocks(read("shards").replace("here.wait()", "here.start()"))
     polling = "import threading\npolled = threading.Event()\n" + first.replace("print(", "polled.set(), (") + POLL_ONCE
     printed = forked_output(polling + checkpoint + AWAIT_CHECKPOINT, workdir)
     assert printed == "True\nTrue\n"

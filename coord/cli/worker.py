@@ -17,15 +17,16 @@ import time
 from contextlib import suppress
 
 from coord._backends.control.errors import FAILED, OK, USAGE, CommandError
+from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
-from coord._features.locks.closing import exempt_enclosing
+from coord._features.locks.closing import end_blocks, exempt_enclosing
 from coord._platform import forks, green_threads, logs
 from coord._platform.clock import clock
 from coord._platform.signals import TERMINATION, available, die_of
 from coord._process import frameworks
 from coord._process.exit_threads import application_threads
-from coord._process.shutdown import FINISH_SECONDS
+from coord._process.shutdown import FINISH_SECONDS, LEAVE_SECONDS
 from coord._process.who_serves import Evidence
 from coord.aio.bridge import bind_handles, spawn
 from coord.cli import application
@@ -42,6 +43,8 @@ _EXIT_SECONDS = 3.0
 _THREAD_WARNING_SECONDS = 3.0
 #: Seconds that leftover threads get even if the work has used up the grace period.
 _THREAD_SECONDS_MIN = 1.0
+#: The same for closing the coordinator.
+_CLOSE_SECONDS_MIN = 1.0
 _HANGUP = available("SIGHUP")
 
 
@@ -188,7 +191,11 @@ class _Worker:
         failure = None if self._has_signal else serving.exception()
         _log.info("%s is stopping. Running work has %g s to finish.", here.name, self._grace)
         self._deadline = deadline = clock() + self._grace
-        here.stop(self._grace)
+        if (caller := caller_of(here)).has_started:
+            finishing.finish(caller, self._grace)
+            end_blocks(caller, deadline)
+        # The grace period is for the work. Without a majority, closing would wait for all the rest of it.
+        here.stop(min(max(_CLOSE_SECONDS_MIN, deadline - clock()), LEAVE_SECONDS))
         spawn(lambda: _exit_after_grace(deadline, OK if failure is None else FAILED))
         if failure is not None:
             raise failure

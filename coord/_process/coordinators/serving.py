@@ -138,6 +138,8 @@ class Serving:
         """
         if uwsgi.is_host() and not uwsgi.is_worker():
             return False  # its first process ignores SIGTERM while loading, and has no workers to protect yet
+        if frameworks.is_dedicated_worker and not self._requests:
+            return True  # `coord worker` makes its request once it has loaded the application
         return frameworks.is_loading() or (self.is_in_lifespan_startup and gunicorn.is_worker())
 
     def begin_startup(self) -> None:

@@ -23,8 +23,8 @@ from transactions.databases import Postgres
 OUTAGE = 70
 #: Longer than the timeouts of `start()` and of gunicorn.
 BOOT_OUTAGE = 35
-#: Without PostgreSQL, their migration's lock does not retry the start. See "Starting on first use" in processes.md.
-NEED_A_RESTART = ("fastapi", "dedicated-worker")
+#: Without PostgreSQL, its migration's lock does not retry the start. See "Starting on first use" in processes.md.
+NEED_A_RESTART = ("fastapi",)
 
 
 @pytest.fixture
@@ -128,7 +128,9 @@ def test_the_worker_of_the_tutorial_resumes(postgresql, tmp_path):
     # A worker that only waits for the lock gets no error, so this file makes an invoice last into the outage.
     stall = tmp_path / "stall"
     pause = f"while os.path.exists({str(stall)!r}): log.info('stalls'); time.sleep(0.2)"
-    code = "import os\n" + WORKER.replace("here.start()", "here.start(1)").replace("time.sleep(0.2)", pause)
+    code = "import os\ntimeouts = [1]\n" + WORKER.replace(
+        "here.start()", "here.start(timeouts.pop() if timeouts else 30)"
+    ).replace("time.sleep(0.2)", pause)
     program = replace(PROGRAMS["tutorial"], files={"main.py": code})
     options = "session_ttl=2 session_grace=1 default_timeout=2"
     with Running("tutorial", program, postgresql, COORD_OPTIONS=options) as worker:

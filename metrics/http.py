@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import socket
@@ -52,6 +53,8 @@ _REQUESTS_MAX = 32
 _REQUEST_TIMEOUT = 5.0
 #: Seconds for which a metrics response is cached. Only a misconfigured Prometheus scrapes more often.
 _METRICS_SECONDS = 0.5
+#: Seconds between attempts to accept a connection while the process lacks file descriptors or memory.
+_ACCEPT_RETRY_SECONDS = 0.1
 
 
 class Health(Reports, Protocol):
@@ -248,6 +251,15 @@ class Server(ThreadingMixIn, WSGIServer):
         self.server_address = self.socket.getsockname()
         self.server_name, self.server_port = self.socket.getsockname()[:2]
         self.setup_environ()
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        try:
+            return self.socket.accept()
+        except OSError as error:
+            # The connection stays in the backlog, so `serve_forever` would retry in a busy loop.
+            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
+                time.sleep(_ACCEPT_RETRY_SECONDS)
+            raise
 
     def verify_request(self, request: Any, client_address: Any) -> bool:
         return len(self._open) < _REQUESTS_MAX

@@ -33,13 +33,13 @@ class Backlog(TypedDict):
 class SurveyFacts(TypedDict):
     """The members' knowledge of each other. See `coord._member.survey`."""
 
-    #: The other members through which this host's workers can write. It is filled while a member is unhealthy.
+    #: The other members that report that they accept writes. It is filled while a member is unhealthy.
     fallbacks: list[str]
     #: By member, for those whose log was shorter than another's in the last few seconds.
     backlogs: dict[str, Backlog]
     #: The other members that report a full or stalled disk.
     disk_faults: list[str]
-    #: By healthy member: for how many seconds it has ignored the survey, as those of 0.6.0 and earlier do.
+    #: By healthy member: for how many seconds it has not answered the survey. Those of 0.6.0 and earlier never do.
     unanswered: dict[str, float]
     #: By member: the seconds by which its wall clock is ahead of this member's.
     clocks: dict[str, int]

@@ -57,7 +57,9 @@ def member_problems(group: str, facts: GroupFacts) -> Iterator[Problem]:
     survey = facts.get("survey")
     for problem in _of_this_member(group, facts):
         if survey and survey["fallbacks"] and (problem.severity, problem.scope) == (CRITICAL, HOST):
-            text = f"{problem.text} This host's workers can still write through {' or '.join(survey['fallbacks'])}."
+            # A small reply does not prove that writes get through, as on a link that drops large packets.
+            names = " and ".join(survey["fallbacks"])
+            text = f"{problem.text} This host gets replies from {names}, where the group is reported to have a quorum."
             yield _bypassed(problem._replace(text=text, severity=WARNING), facts)
         else:
             yield problem

@@ -19,7 +19,7 @@ from coord._reporting.problem_kinds import (
     Problem,
     Subject,
 )
-from coord._reporting.survey_problems import old_members
+from coord._reporting.survey_problems import silent_members
 from coord._reporting.work_problems import work_problems
 from coord._reporting.write_problems import failed_writes_problem, refuses_writes, store_problems
 
@@ -54,8 +54,11 @@ def find_unchecked(facts: Facts) -> Iterator[Unchecked]:
         yield Unchecked("members", (*MEMBER_KINDS, "clock"))
     elif isinstance(facts.members, dict):
         survey = facts.members.get("survey")
-        if survey is None or old_members(survey):
-            yield Unchecked("the links, restarts and clocks of older members", ("link", "member unstable", "clock"))
+        kinds = "link", "member unstable", "clock"
+        if survey is None:
+            yield Unchecked("the links, restarts and clocks of the members", kinds)
+        elif names := " and ".join(silent_members(survey)):
+            yield Unchecked(f"the links, restarts and clocks of {names} (no reply to this check)", kinds)
     if facts.backend != "etcd" and (facts.moved_to is None or facts.grant_delay is None):
         yield Unchecked("moves and grant delays", ("moved", "delayed"))
     if facts.backend != "members" and facts.write_error is None:

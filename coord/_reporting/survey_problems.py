@@ -11,7 +11,7 @@ from coord._reporting.work_problems import duration_text
 #: A deployment and its rollback restart a host twice.
 _RESTARTS_MIN = 3
 _CLOCK_SECONDS_MAX = 60
-#: A member that has not answered the survey within this many seconds runs an earlier release.
+#: A member that has not answered the survey within this many seconds may run an earlier release, or have a bad link.
 _ANSWER_SECONDS = 2.0
 
 
@@ -30,8 +30,8 @@ def survey_problems(member: str, survey: SurveyFacts) -> Iterator[Problem]:
     yield from _of_clocks({member: 0, **survey["clocks"]})
 
 
-def old_members(survey: SurveyFacts) -> list[str]:
-    """Return the healthy members that are too old to answer the survey."""
+def silent_members(survey: SurveyFacts) -> list[str]:
+    """Return the healthy members that have not answered the survey."""
     return sorted(name for name, seconds in survey["unanswered"].items() if seconds > _ANSWER_SECONDS)
 
 

@@ -14,7 +14,7 @@ from coord._member.assessments import failure_tolerance, tolerance_in_election
 from coord._platform.clock import clock
 from coord._reporting.group_facts import GroupFacts
 from coord._reporting.member_problems import describe_faults, member_problems
-from coord._reporting.survey_problems import old_members
+from coord._reporting.survey_problems import silent_members
 from coord.cli.output import printable, report
 from coord.cli.selection import selected
 
@@ -59,7 +59,8 @@ def _print_approval(args: argparse.Namespace, approval: _Approval) -> int:
     lines = [f"{args.name} can be stopped. The group can commit without it."]
     if names := ", ".join(approval.unchecked):
         lines.append(
-            f"not checked: the links of {names} to the other voters, because a member runs coord 0.6.0 or earlier"
+            f"not checked: the links of {names} to the other voters, because no probe result arrived. "
+            "Check the network, unless a member runs coord 0.6.0 or earlier."
         )
     fields = {"name": args.name, "failure_tolerance": approval.tolerance, "unchecked_links": approval.unchecked}
     return report(args, fields, [printable(line) for line in lines])
@@ -80,7 +81,7 @@ def _await_fresh_answers(client: ControlClient, name: str, timeout: float) -> _A
         if facts["assessment"] is not None or elapsed > _ASSESSMENT_SECONDS:
             voters = {voter for quorum in facts["quorums"] for voter in quorum}
             fresh = voters & {other for other, age in _healthy_others(facts, name).items() if age <= elapsed}
-            unchecked = _too_old(facts, fresh) if needs_election else []
+            unchecked = _unprobed(facts, fresh) if needs_election else []
             failed = _failed_links(facts, fresh, unchecked, elapsed) if needs_election else []
             if (tolerance := tolerance_in_election(facts["quorums"], fresh, failed)) >= 0:
                 return _Approval(tolerance, unchecked)
@@ -94,9 +95,9 @@ def _await_fresh_answers(client: ControlClient, name: str, timeout: float) -> _A
         time.sleep(_POLL_SECONDS)
 
 
-def _too_old(facts: GroupFacts, voters: set[str]) -> list[str]:
+def _unprobed(facts: GroupFacts, voters: set[str]) -> list[str]:
     """Return the voters whose links cannot be probed."""
-    return sorted(voters.intersection(old_members(facts["survey"])) if "survey" in facts else voters)
+    return sorted(voters.intersection(silent_members(facts["survey"])) if "survey" in facts else voters)
 
 
 def _failed_links(facts: GroupFacts, voters: set[str], unchecked: list[str], seconds: float) -> list[tuple[str, str]]:

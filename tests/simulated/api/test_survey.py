@@ -11,7 +11,7 @@ from coord._member.survey import Survey
 from coord._reporting.facts import Facts
 from coord._reporting.member_problems import why_no_commit
 from coord._reporting.problem_fields import problem_fields
-from coord._reporting.survey_problems import old_members
+from coord._reporting.survey_problems import silent_members
 from coord.cli.checks import WARNING
 from coord.cli.problem_findings import problem_findings
 from coord.transports.base import DOWN, UP
@@ -94,7 +94,22 @@ def test_a_member_that_answers_nothing_is_not_mistaken_for_an_earlier_release(si
     site.cut(site.leader, host)
     site.signal(UP, site.leader, host)
     site.advance(10)
-    assert old_members(site.facts(site.leader)["survey"]) == []
+    assert silent_members(site.facts(site.leader)["survey"]) == []
+
+
+def test_a_missing_reply_is_reported_without_a_guess_at_its_cause(site):
+    facts = site.facts("a")
+    facts["survey"]["unanswered"] = {"b": 60.0}
+    unchecked = problem_fields(Facts(members=facts))["unchecked"]
+    assert unchecked[0]["what"] == "the links, restarts and clocks of b (no reply to this check)"
+
+
+def test_a_reply_is_not_reported_as_proof_that_writes_succeed(site):
+    facts = site.facts("a") | {"leader": None, "assessment": None}
+    facts["survey"]["fallbacks"] = ["b"]
+    (problem,) = problem_fields(Facts(members=facts))["problems"]
+    assert "gets replies from b" in problem["text"]
+    assert "write" not in problem["text"]
 
 
 def test_a_lost_first_request_does_not_suggest_an_earlier_release(site):
@@ -104,7 +119,7 @@ def test_a_lost_first_request_does_not_suggest_an_earlier_release(site):
     site.group.heal()
     for _ in range(10):
         site.advance(1)
-        assert old_members(site.facts(site.followers[0])["survey"]) == []
+        assert silent_members(site.facts(site.followers[0])["survey"]) == []
 
 
 def test_only_members_that_were_asked_are_named_as_unresponsive():

@@ -10,6 +10,7 @@ import math
 import os
 import platform
 import re
+import shlex
 import shutil
 import socket
 from collections.abc import Mapping, Sequence
@@ -20,6 +21,7 @@ from typing import Any
 
 import msgpack
 
+from coord._backends.control.errors import CommandError
 from coord._backends.dns_seeds import DnsSeeds
 from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RISK, generate_name
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
@@ -36,13 +38,17 @@ from coord.cli.measure import (
     ProbeResult,
     arguments_of,
     can_inspect_processes,
+    descriptors_in_use,
     descriptors_of,
     environment_of,
     file_system_of,
     has_loaded,
     listens,
+    service_user,
     sync_times,
+    unusable_files,
 )
+from coord.cli.takeover import is_shared
 from coord.errors import ConfigurationError, CoordError
 from coord.options import Options
 from coord.transports.address import (
@@ -61,6 +67,8 @@ from coord.transports.ipc import is_listening
 PASSED, WARNING, ERROR = "ok", "warning", "wrong"
 #: File descriptors needed by the member and the rest of its process, in addition to one per client.
 DESCRIPTORS = 100
+#: A finding names at most this many files.
+_FILES_SHOWN = 5
 
 
 @dataclass(frozen=True)
@@ -102,6 +110,12 @@ class MemberSetup:
     pid: int | None = None
     #: The settings that the running member reports; None if no member responds to commands.
     reported: Mapping[str, Any] | None = None
+    #: Why the member did not answer although the application is running; None if it answered or is stopped.
+    control_error: CommandError | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self.reported is not None or self.control_error is not None
 
 
 def warn_unless(check: str, passed: bool, found: str, why: str, fix: str) -> Finding:
@@ -123,6 +137,11 @@ def mib(size: int) -> str:
 def check_directory(setup: MemberSetup) -> Finding:
     why = "The directory holds the log, votes and snapshots. A member that loses them must be replaced."
     path = setup.data_dir
+    try:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            os.stat(path)
+    except OSError as error:
+        return _unreadable_directory(path, error)
     if not os.path.isdir(path):
         parent = existing_parent(path)
         if os.path.isdir(parent) and os.access(parent, os.W_OK | os.X_OK):
@@ -145,12 +164,18 @@ def check_directory(setup: MemberSetup) -> Finding:
             f"Run this command as user {owner}. Change the directory's owner only if the member runs as another user.",
         )
     try:
+        if names := unusable_files(path):
+            return _wrong_permissions(path, names)
         identity = read_identity(OsFiles(), path)
-    except (DamagedIdentity, OSError, CoordError) as error:
+    except OSError as error:
+        return _unreadable_directory(path, error)
+    except CoordError as error:
+        return Finding("directory", ERROR, str(error), why, "Use the release of coord that wrote this directory.")
+    except DamagedIdentity as error:
         return Finding(
             "directory",
             ERROR,
-            f"{path}: the identity file cannot be read: {error}",
+            f"{path}: the identity file is damaged: {error}",
             why,
             "Treat this as a lost disk. See docs/operations/recovery.md.",
         )
@@ -171,23 +196,74 @@ def check_directory(setup: MemberSetup) -> Finding:
     return Finding("directory", PASSED, whose + (f", run by process {setup.pid}" if setup.pid else ""), why)
 
 
+def _unreadable_directory(path: str, error: OSError) -> Finding:
+    found = f"{path} could not be checked: {error}"
+    fix = "Fix the cause of this error, and run this command again."
+    if isinstance(error, PermissionError):
+        fix = "Run this command as the member's user, and check the permissions of the directory and its parents."
+    return Finding("directory", ERROR, found, "The data may be intact.", fix)
+
+
+def _wrong_permissions(path: str, names: Sequence[str]) -> Finding:
+    user = service_user(path)
+    listed = ", ".join(map(repr, names[:_FILES_SHOWN])) + (", ..." if len(names) > _FILES_SHOWN else "")
+    quoted = shlex.quote(path)
+    return Finding(
+        "directory",
+        ERROR,
+        f"user {user} lacks permission to use these files in {path}: {listed}",
+        "A member cannot start without access to its files. The data may be intact.",
+        f"If the member runs as user {user}, run as root: chown -R {user} {quoted} && chmod -R u+rwX {quoted}",
+    )
+
+
+def check_response(setup: MemberSetup) -> Finding | None:
+    """Return a finding if the application is running, but its member did not answer."""
+    error = setup.control_error
+    if error is None:
+        return None
+    holder = f"process {setup.pid}" if setup.pid else "a process"
+    found = f"{holder} is using {setup.data_dir}, but the member did not answer: {error}"
+    why = "The group's health was not checked, and other processes may be unable to use this member."
+    # Unlike a worker, `coord node` may have another control address.
+    if isinstance(error.__cause__, FileNotFoundError) and not is_shared(setup.data_dir):
+        name = setup.name
+        with suppress(DamagedIdentity, OSError, CoordError):  # `check_directory` reports it
+            if identity := read_identity(OsFiles(), setup.data_dir):
+                name = identity.name
+        fix = f"Pass the member's --control. To check only the network, pass --name {name or 'NAME'}, --bind, --peers."
+        return Finding("health", WARNING, found, why, fix)
+    fix = (
+        "Check the application's log, and that its process is not paused, overloaded or out of file descriptors. "
+        "If the member has another control address, pass --control."
+    )
+    return Finding("health", ERROR, found, why, fix)
+
+
 def check_unknown_group(setup: MemberSetup) -> Finding | None:
     """Return a finding if neither the settings nor a running member describe the directory's group."""
     if setup.name is not None or setup.reported is not None or setup.wanted_voters:
         return None
+    if setup.control_error is not None:
+        return check_response(setup)
+    why = "The network and the group were not checked, because no settings were passed."
     try:
         identity = read_identity(OsFiles(), setup.data_dir)
-    except (DamagedIdentity, OSError, CoordError):
+    except NotADirectoryError:
         return None  # `check_directory` reports it
+    except (DamagedIdentity, OSError, CoordError):
+        return Finding(
+            "health", WARNING, "the directory's member is unknown", why, "Fix the directory's problem first."
+        )
     if identity is None or identity.name == ALONE:
         return None
     return Finding(
         "health",
-        WARNING if setup.pid else ERROR,  # a running member may have another control address
-        f"member {identity.name!r} is not {'accepting commands' if setup.pid else 'running'}",
-        "The network and the group were not checked, because no settings were passed.",
-        "Start the application, or run this command on another host. If its process exists, check that it is not "
-        f"paused. To check a stopped member, pass its settings: --name {identity.name}, --bind, --peers ...",
+        ERROR,
+        f"member {identity.name!r} is not running",
+        why,
+        "Start the application, or run this command on another host. "
+        f"To check a stopped member, pass its settings: --name {identity.name}, --bind, --peers ...",
     )
 
 
@@ -260,10 +336,13 @@ def check_file_system(setup: MemberSetup, mounts: Sequence[str] | None = None) -
 
 
 def check_disk(setup: MemberSetup, seconds: float) -> tuple[Finding, float]:
-    """Measure the fsync latency. Returns the finding and the p99 latency in seconds."""
+    """Measure the fsync latency. Returns the finding and the p99 latency in seconds, or 0 if it is unknown."""
     why = "Every write waits until it is durable on a majority of the members."
     try:
         times = sorted(sync_times(existing_parent(setup.data_dir), seconds))
+    except PermissionError:
+        found = f"the disk was not measured, because user {current_user()} may not write to {setup.data_dir}"
+        return Finding("disk", ERROR, found, why, "Run this command as the member's user, or fix the permissions."), 0.0
     except OSError as error:
         problem = f"{setup.data_dir} cannot be written: {error.strerror}"
         fix = "Check the disk, the permissions, the mount options and the free space."
@@ -320,11 +399,14 @@ def check_timeouts(setup: MemberSetup, disk: float, lag: float, round_trip: floa
     answer = disk + lag + round_trip
     found = (
         f"election_timeout=({shortest:g}, {longest:g}), and responding to the leader takes up to {ms(answer)}: "
-        f"disk {ms(disk)}, lag {ms(lag)}, round trip {ms(round_trip) if round_trip else 'not measured'}"
+        f"disk {ms(disk) if disk else 'not measured'}, lag {ms(lag)}, "
+        f"round trip {ms(round_trip) if round_trip else 'not measured'}"
     )
     why = "If heartbeats arrive too late, followers replace a healthy leader."
     if shortest >= 10 * answer:
-        return Finding("timeouts", PASSED, found, why)
+        is_measured = disk > 0 and setup.control_error is None
+        fix = "The disk or the member could not be measured. Fix that problem, and run this command again."
+        return warn_unless("timeouts", is_measured, found, why, fix)
     wanted = math.ceil(100 * answer) / 10
     fix = (
         "Find the cause of the delay, or start all members with "
@@ -344,13 +426,14 @@ def check_port(setup: MemberSetup) -> Finding:
         return Finding("port", PASSED, "no listen address is set, so this is a local, single-member group", why)
     try:
         address = parse_bind(setup.bind)
-        is_opaque = setup.pid is not None and not can_inspect_processes()
+        is_opaque = setup.is_running if setup.pid is None else not can_inspect_processes()
+        process = f" (process {setup.pid})" if setup.pid else ""
         if is_opaque and setup.reported is None:
-            found = f"this system does not show whether the member, process {setup.pid}, listens on {setup.bind}"
+            found = f"this system does not show whether the member{process} listens on {setup.bind}"
             return Finding("port", WARNING, found, why, "Pass the member's --control, or stop the member first.")
         # A member that responds has reported the address itself.
-        if setup.pid is not None and (is_opaque or listens(setup.pid, address)):
-            return Finding("port", PASSED, f"{setup.bind} is in use by this member, process {setup.pid}", why)
+        if is_opaque or (setup.pid is not None and listens(setup.pid, address)):
+            return Finding("port", PASSED, f"{setup.bind} is in use by this member{process}", why)
         if address.path:
             taken = is_listening(address)
             parent = os.path.dirname(address.path)
@@ -436,6 +519,9 @@ def check_advertised_address(setup: MemberSetup) -> Finding | None:
 def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Finding:
     """Check that the other members are reachable. `answers` holds the result of querying each of them."""
     why = "Every write needs a majority of the voters."
+    if not answers and setup.voters > 1:
+        found = "the other members were not checked, because their addresses are unknown"
+        return Finding("members", WARNING, found, why, "Run this command again when the member has joined its group.")
     if not answers:
         return Finding("members", PASSED, "there are no other members", why)
     silent = {name: answer.problem for name, answer in answers.items() if answer.round_trip is None}
@@ -452,7 +538,7 @@ def check_members(setup: MemberSetup, answers: Mapping[str, ProbeResult]) -> Fin
             "Pass --key, and --allowed if the group uses a key list.",
         )
     fix = "Start the members, and fix any health problem. Then check routes, firewalls, keys and the group name."
-    if not trips and setup.reported is None:
+    if not trips and not setup.is_running:
         return Finding(
             "members", WARNING, f"no member is responding, which is normal for a new group: {found}", why, fix
         )
@@ -519,7 +605,7 @@ def check_versions(setup: MemberSetup) -> Finding | None:
         )
     if len(set(max_versions.values())) > 1:
         return Finding("protocol", WARNING, found, why, "Finish the upgrade. See docs/operations/upgrade.md.")
-    return Finding("protocol", PASSED, found, why)
+    return warn_unless("protocol", bool(max_versions), found, why, "Run this command on a member that has joined.")
 
 
 def check_voters(setup: MemberSetup) -> Finding:
@@ -562,7 +648,7 @@ def check_encryption(setup: MemberSetup) -> Finding:
     if setup.bind is None or is_local(setup.bind):
         return Finding("keys", PASSED, "no keys are configured, but only this machine can connect", why)
     fix = "Create a key with coord keygen, and give it to all members and clients. See docs/operations/security.md."
-    if setup.insecure or setup.reported is not None:
+    if setup.insecure or setup.is_running:
         return Finding("keys", WARNING, f"no keys are configured, and other machines may reach {setup.bind}", why, fix)
     return Finding(
         "keys",
@@ -580,8 +666,13 @@ def check_encryption(setup: MemberSetup) -> Finding:
 def check_descriptors(setup: MemberSetup) -> Finding | None:
     """Check the file descriptor limit of the member's process. Returns None if there is no limit.
 
-    If that limit is unknown, use this process's limit, which a member started from here would inherit.
+    If the member is stopped or the system has no /proc, use this process's limit, which a member started from here
+    would inherit.
     """
+    why = "A member that runs out of file descriptors cannot accept clients or open its log."
+    if setup.is_running and setup.pid is None and can_inspect_processes():
+        text = "the member's process is not visible, so its limits and its environment were not checked"
+        return Finding("ulimit", WARNING, text, why, "Run this command as the member's user, and in its container.")
     own = descriptor_limit()
     found = descriptors_of(setup.pid) if setup.pid is not None and can_inspect_processes() else None
     allowed = own if found is None else found
@@ -596,7 +687,9 @@ def check_descriptors(setup: MemberSetup) -> Finding | None:
             purpose = "a member with a few local clients"
     whose = f"process {setup.pid}" if found is not None else "a process started here"
     text = f"{whose} has a limit of {allowed} file descriptors; {purpose} needs {needed}"
-    why = "A member that runs out of file descriptors cannot accept clients or open its log."
+    if setup.pid is not None and found is not None and descriptors_in_use(setup.pid) >= found:
+        text = f"{whose} is using all of its {found} file descriptors"
+        return Finding("ulimit", ERROR, text, why, "Restart the process. Fix any leak, or raise its limit (ulimit -n).")
     if allowed >= needed:
         return Finding("ulimit", PASSED, text, why)
     fix = f"Run ulimit -n {needed}, set LimitNOFILE={needed} in the systemd unit, or lower the max_clients option."

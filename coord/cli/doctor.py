@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 import textwrap
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, fields, replace
@@ -20,6 +21,7 @@ from coord._backends.dns_seeds import parse_dns
 from coord._backends.member_config import MemberConfig, split_seeds
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role
+from coord._consensus.storage.directory import is_locked
 from coord._features.calls.caller import caller_of
 from coord._features.calls.remote_view import RemoteView
 from coord._platform.clock import clock, raw_clock
@@ -33,10 +35,11 @@ from coord.cli.in_process import start_client
 from coord.cli.measure import ClockRate, holder_of, host_lag, hosts_of, member_lag, probe_members
 from coord.cli.node import make
 from coord.cli.output import DIM, GREEN, RED, YELLOW, can_show, print_json, printable, style
-from coord.cli.problem_findings import PROBLEM_SECONDS, problem_findings
+from coord.cli.problem_findings import PROBLEM_SECONDS, incomplete, problem_findings
 from coord.cli.selection import selected
 from coord.cli.settings import add_arguments, merged_settings, settings_of
 from coord.cli.subparsers import Subparsers
+from coord.cli.takeover import expects_member, is_member_gone, is_shared
 from coord.client import Client
 from coord.errors import ConfigurationError, CoordError, Unavailable
 from coord.health import overview_of
@@ -50,8 +53,9 @@ _PLAIN_MARKS = {PASSED: "ok", WARNING: "!", ERROR: "X"}
 _COLOURS = {PASSED: GREEN, WARNING: YELLOW, ERROR: RED}
 _NAME_WIDTH = 12
 _WIDTH_MAX = 120
-#: How long to wait for name servers, and for each of the other members.
+#: How long to wait for name servers, for a takeover, and for each of the other members.
 _ANSWER_SECONDS = 5.0
+_POLL_SECONDS = 0.1
 
 
 def add_parser(subparsers: Subparsers) -> None:
@@ -132,8 +136,11 @@ def _client_problems(client: Client) -> Iterator[Finding]:
     # The report needs read access to all keys, but the facts about the members need no permission.
     if report["problem"] and isinstance(view, RemoteView) and (facts := view.group_facts(_ANSWER_SECONDS)):
         report = {"health": facts, **problem_fields(Facts(group=client.group, members=facts))}
-    # Otherwise, the read that follows decides whether the group is unreachable.
-    return iter(()) if report.get("problem") else problem_findings(status_fields(report))
+    if report.get("problem"):
+        # The read that follows decides whether the group is unreachable.
+        yield incomplete(f"not checked: the group's problems. {report['problem']}")
+    else:
+        yield from problem_findings(status_fields(report))
 
 
 def _member_problems(control: Address, group: str) -> Iterator[Finding]:
@@ -141,7 +148,9 @@ def _member_problems(control: Address, group: str) -> Iterator[Finding]:
         with ControlClient(control) as client:
             status = client.call("status")
             if status.get("spare"):
-                return problem_findings(status) if "problems" in status else iter(())
+                if "problems" in status:
+                    return problem_findings(status)
+                return iter([incomplete("not checked: the group's problems, which this spare did not report")])
             if "health" in status.get("operations", ()):
                 return problem_findings(client.call("problems", PROBLEM_SECONDS))
             facts = Facts(group=status["group"], members=members_in({**status, "node": status["name"]}))
@@ -151,8 +160,7 @@ def _member_problems(control: Address, group: str) -> Iterator[Finding]:
 
 
 def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | None]:
-    control = control_address(settings.control, settings.data_dir)
-    setup = _collect_setup(settings, control)
+    setup, control = _find_member(settings)
     yield _check_settings(settings, setup)
     yield checks.check_directory(setup)
     yield checks.check_file_system(setup)
@@ -163,14 +171,26 @@ def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | 
     started_at = clock()
     try:
         lag = host_lag(duration) if setup.reported is None else member_lag(control, duration)
-    except CommandError:
-        # The member has stopped or hangs, and the remaining checks may explain why.
-        setup, lag = replace(setup, reported=None), host_lag(duration)
-    yield checks.check_lag(setup, lag)
+    except CommandError as error:
+        # The member has stopped, moved or hangs, and the remaining checks may explain why.
+        setup = replace(setup, reported=None, control_error=error)
+        lag = host_lag(duration)
+        yield checks.check_lag(setup, lag)
+        if is_member_gone(error):
+            current, control = _find_member(settings)
+            setup = replace(setup, reported=current.reported, control_error=current.control_error, pid=current.pid)
+        if not setup.is_running:
+            yield incomplete("not checked: the group's problems, because the member has just stopped")
+    else:
+        yield checks.check_lag(setup, lag)
     if rate is not None:
         yield checks.check_clock(setup, rate.error(), clock() - started_at)
     if unknown := checks.check_unknown_group(setup):
         yield unknown
+        # A recorded conflict explains why the member has stopped.
+        yield checks.check_group(setup, {})
+        if setup.is_running:
+            yield from _process_findings(setup)
         return
     yield checks.check_port(setup)
     yield checks.check_advertised_address(setup)
@@ -191,7 +211,12 @@ def _member_findings(settings: Settings, duration: float) -> Iterator[Finding | 
     yield checks.check_voters(setup)
     if setup.reported is not None:
         yield from _member_problems(control, setup.group)
+    yield checks.check_response(setup)
     yield checks.check_encryption(setup)
+    yield from _process_findings(setup)
+
+
+def _process_findings(setup: MemberSetup) -> Iterator[Finding | None]:
     yield checks.check_descriptors(setup)
     yield checks.check_metrics(setup, os.environ)
     yield checks.check_framework(setup)
@@ -208,6 +233,18 @@ def _check_settings(settings: Settings, setup: MemberSetup) -> Finding | None:
     except ConfigurationError as error:
         return Finding("settings", ERROR, str(error), why, "Correct the setting. See coord node --help.")
     return Finding("settings", PASSED, "the settings are consistent", why)
+
+
+def _find_member(settings: Settings) -> tuple[MemberSetup, Address]:
+    """Return the member's setup and control address. Wait for a takeover, so that a reload is not a failure."""
+    deadline = clock() + _ANSWER_SECONDS
+    while True:
+        control = control_address(settings.control, settings.data_dir)
+        setup = _collect_setup(settings, control)
+        is_gone = setup.control_error is not None and is_member_gone(setup.control_error)
+        if not (is_gone and is_shared(settings.data_dir)) or clock() >= deadline:
+            return setup, control
+        time.sleep(_POLL_SECONDS)
 
 
 def _collect_setup(settings: Settings, control: Address) -> MemberSetup:
@@ -228,12 +265,13 @@ def _collect_setup(settings: Settings, control: Address) -> MemberSetup:
     try:
         with ControlClient(control) as client:
             status, reported = client.call("status"), client.call("settings")
-    except CommandError:
-        # No member is running here, or its control socket is at another address.
+    except CommandError as error:
+        is_in_use = is_locked(settings.data_dir) or expects_member(settings.data_dir, awaits_restart=False)
         peers = _addresses(settings)
         seeds = split_seeds(settings.seeds or ())
         described = replace(
             here,
+            control_error=error if is_in_use or not is_member_gone(error) else None,
             options=settings.options,
             name=settings.name,
             group=settings.group,

@@ -13,8 +13,12 @@ from coord.cli.checks import ERROR, PASSED, WARNING, Finding
 #: Seconds to wait for the jobs to be read.
 PROBLEM_SECONDS = 10.0
 _WHY = "`coord status` and the dashboard list the same problems."
+_WHY_COVERAGE = "A problem in these parts would not be listed."
 #: A host that has restarted often may be healthy now, as after several quick deployments.
 _FAILING_KINDS = set(MEMBER_KINDS) - {"member unstable"}
+#: These kinds are unchecked only if the members, the store or the jobs could not be read. Other gaps do not cause a
+#: warning, because some backends can never check everything.
+_EXPECTED_KINDS = {"link", "writes", "paused"}
 
 
 def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
@@ -24,9 +28,18 @@ def problem_findings(status: Mapping[str, Any]) -> Iterator[Finding]:
         has_failed = problem.severity == CRITICAL or (problem.kind in _FAILING_KINDS and problem.severity != NOTICE)
         found = str(problem._replace(remedy=""))
         yield Finding("health", ERROR if has_failed else WARNING, found, _WHY, problem.remedy)
+    line = unchecked_line(status)
     if not problems:
         tolerance = status.get("failure_tolerance")
-        yield Finding("health", PASSED, "no problems" + (f". {tolerance_text(tolerance)}" if tolerance else ""), _WHY)
-    # This is not a warning, because some backends can never check everything.
-    if line := unchecked_line(status):
-        yield Finding("coverage", PASSED, line, "A problem in these parts would not be listed.")
+        found = "no problems in the parts that were checked" if line else "no problems"
+        yield Finding("health", PASSED, found + (f". {tolerance_text(tolerance)}" if tolerance else ""), _WHY)
+    if any(_EXPECTED_KINDS.intersection(row["kinds"]) for row in status.get("unchecked", ())):
+        yield incomplete(line)
+    elif line:
+        yield Finding("coverage", PASSED, line, _WHY_COVERAGE)
+
+
+def incomplete(found: str) -> Finding:
+    """Return the warning that a part of the group could not be read."""
+    fix = "Fix any other problem, and retry. If this lasts, check the network, the permissions and the releases."
+    return Finding("coverage", WARNING, found, _WHY_COVERAGE, fix)

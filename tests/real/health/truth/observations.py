@@ -113,7 +113,8 @@ def _from_metrics(code, body):
 
 def _from_doctor(done):
     findings = json.loads(done.stdout or "{}").get("findings", [])
-    lines = [f"{one['found']} {one['fix']}" for one in findings if one["mark"] != "ok"]
+    # A part that was not checked does not count as a diagnosis.
+    lines = [f"{one['found']} {one['fix']}" for one in findings if one["mark"] != "ok" and one["check"] != "coverage"]
     unchecked = [{"what": one["found"]} for one in findings if "not checked:" in one["found"]]
     return Answer("\n".join([*lines, done.stderr]), unchecked=unchecked, code=done.returncode)
 

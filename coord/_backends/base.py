@@ -12,6 +12,7 @@ from coord._client.view import GroupView
 from coord._features import finishing
 from coord._features.calls.caller import Caller
 from coord._features.elections import mistakes
+from coord._features.hung_callbacks import check_callbacks
 from coord._features.locks import closing
 from coord._platform import forks
 from coord._process import shutdown
@@ -41,6 +42,7 @@ class BaseBackend(Runs):
         shutdown.register(self)
         loop.periodic_tasks.append(shutdown.precede_process_pools)
         loop.periodic_tasks.append(partial(mistakes.check_elected_hooks, weakref.ref(self._caller)))
+        loop.periodic_tasks.append(partial(check_callbacks, loop, weakref.ref(self._caller)))
 
     def draining(self) -> AbstractContextManager[Callable[[float], None]]:
         # During a start there is no work yet. If it fails, the candidates keep waiting for the next attempt.

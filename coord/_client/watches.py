@@ -273,6 +273,11 @@ class Watch:
         return None
 
 
+def has_unread_changes(watch: Watch) -> bool:
+    """Return whether changes are waiting in the buffers of `watch`. Any thread may call this."""
+    return bool(watch._latest or watch._backlog)
+
+
 def still_loading(prefix: str) -> Unavailable:
     """Return the error for a reader whose timeout expires too early. Ending its iteration would imply "no keys"."""
     return Unavailable(

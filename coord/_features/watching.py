@@ -14,7 +14,7 @@ from typing import Any, Protocol, cast
 
 from coord._client.loop import Loop
 from coord._client.view import GroupView
-from coord._client.watches import Event, Watch
+from coord._client.watches import Event, Watch, has_unread_changes
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
@@ -24,7 +24,7 @@ from coord._platform import forks
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import blocking_logger
 from coord._platform.strings import plain
-from coord._platform.threads import Task, Waitable, attempt
+from coord._platform.threads import Dispatcher, RunningCallback, Task, Waitable, attempt
 from coord.errors import ClosedError, CoordError, ForkedError
 
 #: Events that one watch's callback gets before the callbacks of other watches run.
@@ -120,6 +120,8 @@ class _WatchSource:
                     _log.warning("The watch on prefix %r has ended: %s", watch.prefix, error)
                 watch.close()
                 return
+            if (loop := self._loop) is not None and loop.dispatcher.running is not None:
+                loop.dispatcher.running = RunningCallback(partial(_has_backlog, loop.dispatcher, watch))
             context = Context()  # one for each event, as for other callbacks
             try:
                 check_ignored(context.run(self._callback, event), "watch(callback=...)")
@@ -188,6 +190,11 @@ class _WatchSource:
         """End a watch that was not resumed. Its inherited events are dropped, because the parent delivers them."""
         self._delivering = None
         watch.abort(error)
+
+
+def _has_backlog(dispatcher: Dispatcher, watch: Watch) -> bool:
+    # A watch has only one task at a time, so its own later events are not in the dispatcher's queue.
+    return dispatcher.has_backlog() or has_unread_changes(watch)
 
 
 def _check_arguments(prefix: object, from_revision: object, timeout: object) -> None:

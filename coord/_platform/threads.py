@@ -355,6 +355,20 @@ def copy_error(error: CoordError) -> CoordError:
 Task = Callable[[], object]
 
 
+class RunningCallback:
+    """One call of a callback, which `coord._features.hung_callbacks` checks from the loop thread."""
+
+    #: If set, this coroutine has the call's stack. Otherwise, `thread` has it.
+    coroutine: object = None
+    backlog_since: float | None = None
+    is_reported = False
+
+    def __init__(self, has_backlog: Callable[[], bool]) -> None:
+        """`has_backlog` returns whether later calls are waiting for this call. It must be thread-safe."""
+        self.has_backlog = has_backlog
+        self.thread = threading.get_ident()
+
+
 class Dispatcher:
     """Runs application callbacks in order on a dedicated thread, which starts with the first callback.
 
@@ -371,6 +385,11 @@ class Dispatcher:
         self._closed = False
         #: True once the thread accepts no more tasks, or if the dispatcher was closed without a thread.
         self._over = False
+        #: The current task. A task that calls several callbacks replaces this for each call.
+        self.running: RunningCallback | None = None
+
+    def has_backlog(self) -> bool:
+        return not self._tasks.empty()
 
     def run(self, task: Task) -> None:
         """Run `task` on the dispatcher's thread. After `close`, run it on the caller's thread so that it is not
@@ -434,7 +453,9 @@ class Dispatcher:
         if not self._choose(thread):
             return
         while (task := self._tasks.get()) is not None:
+            self.running = RunningCallback(self.has_backlog)
             attempt(task)
+            self.running = None
             del task  # or the last callback and its arguments would stay in memory until the next task
         self._over = True
         self._run_remaining()

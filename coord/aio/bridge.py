@@ -21,6 +21,7 @@ from coord._features.calls.losses import for_caller
 from coord._features.calls.steps import Steps
 from coord._features.checks import timeout_seconds
 from coord._features.coordinator import Coordinator
+from coord._features.hung_callbacks import ASYNC_CALLBACKS
 from coord._platform.callbacks import check_callable
 from coord._platform.clock import clock
 from coord._platform.event_loops import TaskWaiter, outcome_of
@@ -56,7 +57,7 @@ class Bridge:
     def __init__(self, sync: Coordinator) -> None:
         self.sync = sync
         self.caller = caller_of(sync)
-        self.callbacks = Callbacks()
+        self.callbacks = Callbacks(ASYNC_CALLBACKS.get(self.caller))
         _CALLBACKS.get(self.caller).add(self.callbacks)
         self.callbacks.bind()
         self._pools: dict[tuple[int, str], ThreadPoolExecutor] = {}

@@ -28,7 +28,7 @@ from coord._platform.event_loops import (
     when_set,
 )
 from coord._platform.logs import Log
-from coord._platform.threads import waiting_for_task
+from coord._platform.threads import RunningCallback, waiting_for_task
 from coord.errors import ClosedError
 
 _log = Log("coord.host")
@@ -49,7 +49,9 @@ _hook: ContextVar[tuple[weakref.ref[asyncio.Task[Any]], queue.SimpleQueue[Any]] 
 class Callbacks:
     """Tracks the event loop on which the callbacks of one coordinator run."""
 
-    def __init__(self) -> None:
+    def __init__(self, running: set[RunningCallback]) -> None:
+        #: The calls in progress, which are reported if they hang.
+        self.running = running
         self._event_loop: asyncio.AbstractEventLoop | None = None
         self._pid = 0
         #: The pumps that have calls to make. They continue on the next event loop if this one ends.
@@ -90,13 +92,18 @@ class Callbacks:
 class Pump:
     """Runs queued calls on the event loop, one at a time. Its task exists only while calls are pending."""
 
-    def __init__(self, callbacks: Callbacks, take: Callable[[], Call | None], what: str) -> None:
+    def __init__(
+        self, callbacks: Callbacks, take: Callable[[], Call | None], has_calls: Callable[[], bool], what: str
+    ) -> None:
         """Create a pump that fetches calls from the `take` function.
 
-        The pump goes idle when that function returns None. Call `wake` to resume it.
+        The pump goes idle when that function returns None. Call `wake` to resume it. `has_calls` returns whether
+        calls are waiting, and must be thread-safe.
         """
         self._callbacks, self._take, self._what = callbacks, take, what
+        self._has_calls = has_calls
         self._task: asyncio.Task[None] | None = None
+        self.running: RunningCallback | None = None
 
     def wake(self) -> None:
         """Schedule the pending calls. Thread-safe, and never blocks."""
@@ -123,11 +130,22 @@ class Pump:
         self._callbacks.busy.discard(self)
 
     async def _attempt(self, call: Call) -> None:
+        running = RunningCallback(partial(self._has_backlog, asyncio.get_running_loop()))
+        running.coroutine = this_task().get_coro()
+        self.running = running
+        self._callbacks.running.add(running)
         try:
             check_ignored(await call(), self._what)
         except Exception as error:
             message = "The function passed to %s failed. It will be called again for the next event."
             _log.failure(error, message, self._what)
+        finally:
+            self._callbacks.running.discard(running)
+            self.running = None
+
+    def _has_backlog(self, loop: asyncio.AbstractEventLoop) -> bool:
+        # A call that was left on an earlier event loop, or inherited through a fork, delays nothing.
+        return loop is self._callbacks.event_loop and loop.is_running() and self._has_calls()
 
 
 class QueuedCallback:
@@ -137,7 +155,7 @@ class QueuedCallback:
         """Wrap a callback. If `conflate` is true, each new call replaces any call that is still queued."""
         self._fn = fn
         self._calls: deque[Call] = deque(maxlen=1 if conflate else None)
-        self._pump = Pump(callbacks, self._take, what)
+        self._pump = Pump(callbacks, self._take, self._has_calls, what)
         self._closed = False
 
     def __call__(self, *arguments: Any) -> object:
@@ -154,8 +172,11 @@ class QueuedCallback:
         """Prevent any queued calls from starting."""
         self._closed = True
 
+    def _has_calls(self) -> bool:
+        return bool(self._calls) and not self._closed
+
     def _take(self) -> Call | None:
-        return self._calls.popleft() if self._calls and not self._closed else None
+        return self._calls.popleft() if self._has_calls() else None
 
 
 def _call_for(awaitable: Any) -> Call:

@@ -6,6 +6,7 @@ as for a synchronous reader.
 
 from __future__ import annotations
 
+import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -107,7 +108,7 @@ class _Delivery:
         self._bridge, self._begin, self.callback, self._on_end = bridge, begin, callback, on_end
         self.feed = AsyncFeed(bridge, self._open, self._wake_readers)
         self.readers: set[TaskWaiter] = set()
-        self._pump = Pump(bridge.callbacks, self._take, "watch")
+        self._pump = Pump(bridge.callbacks, self._take, self._has_calls, "watch")
         self._watch: watches.Watch | None = None
         #: The existing keys have no later revision. Known only with a local copy.
         self._opened_at = float("inf")
@@ -152,6 +153,9 @@ class _Delivery:
         self._last.append(partial(self._invoke, on_end, error))
         self._pump.wake()
 
+    def _has_calls(self) -> bool:
+        return bool(self._last) or (self._watch is not None and watches.has_unread_changes(self._watch))
+
     def _take(self) -> Call | None:
         watch = self._watch
         if watch is not None and self.callback is not None:
@@ -172,5 +176,17 @@ class _Delivery:
         return self._last.popleft() if self._last else None
 
     async def _invoke(self, fn: Callable[[Any], object], argument: object) -> object:
-        result = fn(argument) if is_async(fn) else await self._bridge.call(fn, argument)
+        result = fn(argument) if is_async(fn) else await self._bridge.call(self._call_on_thread, fn, argument)
         return await result if isawaitable(result) else result
+
+    def _call_on_thread(self, fn: Callable[[Any], object], argument: object) -> object:
+        """Call a regular function. If it hangs, the warning shows this thread's stack instead of the task's."""
+        if (running := self._pump.running) is None:  # the task has been cancelled
+            return fn(argument)
+        coroutine = running.coroutine
+        running.thread = threading.get_ident()
+        running.coroutine = None
+        try:
+            return fn(argument)
+        finally:
+            running.coroutine = coroutine

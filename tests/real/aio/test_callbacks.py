@@ -374,7 +374,7 @@ def test_a_hook_that_ends_with_its_event_loop_logs_the_remedy(caplog):
 
 
 def test_a_callback_without_an_event_loop_warns_once(caplog):
-    pump = Pump(Callbacks(), lambda: None, "watch")
+    pump = Pump(Callbacks(set()), lambda: None, lambda: False, "watch")
     for _ in range(3):
         pump.wake()
     Log("coord.host").warning("last")

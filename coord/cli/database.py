@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from coord._backends.postgres.direct import Database
     from coord._backends.settings import Settings
 
-_LISTED_MAX = 20
-
 
 class NoSchema(CommandError):
     """The login works, but coord has never used the database."""
@@ -62,10 +60,3 @@ def no_group(database: Database) -> str:
         f"There is no group {database.group!r} in {database.address.shown}. The first process that connects creates "
         "it. Check --group or COORD_GROUP."
     )
-
-
-def listed_groups(names: list[str]) -> str:
-    """Return a sentence that lists the other groups, for a user who may have mistyped a name."""
-    more = f" and {len(names) - _LISTED_MAX} more" if len(names) > _LISTED_MAX else ""
-    listed = ", ".join(map(repr, names[:_LISTED_MAX]))
-    return f"Other groups: {listed}{more}." if names else "There are no other groups."

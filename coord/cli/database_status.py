@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 from coord._backends.control.errors import CommandError, exit_code
 from coord._backends.postgres.state import LogState
 from coord._backends.settings import Settings
+from coord._backends.stores import listed_groups
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._reporting.problems import grant_delay
-from coord.cli.database import listed_groups, no_group, open_database
+from coord.cli.database import no_group, open_database
 from coord.cli.output import RED, YELLOW, printable, style, table
 from coord.cli.status_output import election_lines, problem_lines, unchecked_lines
 from coord.errors import CoordError

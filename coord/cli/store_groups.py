@@ -16,13 +16,14 @@ from coord._backends.control.errors import TIMEOUT, CommandError
 from coord._backends.control.stored_state import StoredCoordinator
 from coord._backends.settings import Settings
 from coord._backends.store_backend import Role, StoreBackend
+from coord._backends.stores import listed_groups
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.storage.directory import StoredIdentity
 from coord._features.coordinator import backend_of
 from coord._features.jobs.records import timestamp
 from coord._platform.clock import clock
-from coord.cli.database import NoSchema, listed_groups, open_database
+from coord.cli.database import NoSchema, open_database
 from coord.cli.in_process import InProcessConnection, start_client, start_seconds
 from coord.cli.output import complain
 from coord.errors import CoordError, Unavailable

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
 from typing import cast
 
 from coord._backends.own_process import publish_during
@@ -16,12 +18,16 @@ from coord._backends.postgres.monitoring import PostgresHealth, PostgresReader
 from coord._backends.postgres.state import TERM
 from coord._backends.postgres.view import PostgresView
 from coord._backends.store_backend import Role, StoreBackend
+from coord._backends.stores import listed_groups
 from coord._client.loop import Loop
 from coord._client.outage import Outage
 from coord._features.calls.status import Status
+from coord._platform.logs import Log
 from coord._reporting.monitor import ProblemMonitor
 from coord.errors import Unsupported
 from coord.health import Health
+
+_log = Log("coord.host")
 
 
 class PostgresBackend(StoreBackend):
@@ -112,7 +118,32 @@ class PostgresBackend(StoreBackend):
                 write_error=lambda: engine.write_error,
             )
             loop.periodic_tasks.append(monitor)
+            if engine.has_created_group:
+                self._report_new_group(loop, (loop.clock() + deadline) / 2)
         if engine.is_compacting:
             # Processes that exit without stopping would otherwise never complete a snapshot.
             loop.when(lambda: not engine.is_compacting or None, (loop.clock() + deadline) / 2)
         return True
+
+    def _report_new_group(self, loop: Loop, deadline: float) -> None:
+        """Warn if the database has other groups, because a misspelled name would silently split an application.
+
+        The list needs another connection, which must neither fail the start nor delay it beyond `deadline`.
+        """
+        group = self._caller.group
+        done = loop.event()
+
+        def report() -> Callable[[], None]:
+            with suppress(Exception):  # an exception in a background task would stop the coordinator
+                if others := [name for name in self.groups() if name != group]:
+                    _log.warning(
+                        "Created the group %r in PostgreSQL, because it did not exist. %s This is expected for a new "
+                        "application. Otherwise, correct COORD_GROUP or group=, because each group has its own "
+                        "leaders, locks and job runs.",
+                        group,
+                        listed_groups(others),
+                    )
+            return done.set
+
+        loop.post(partial(loop.background, report))
+        loop.when(lambda: done.is_set() or None, deadline)

@@ -36,7 +36,7 @@ def frozen_at(postgres, monkeypatch):
 
         def run_query(query):
             # Only the frozen statement gets a short deadline, so a busy machine cannot fail an earlier one.
-            login.dialed.seconds = 0.1 if triggers[-1] in query else MAX_WAIT
+            login.dialed.seconds = 0.1 if triggers and triggers[-1] in query else MAX_WAIT
             return run_patiently(query)
 
         login.dialed.run = run_query

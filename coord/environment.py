@@ -296,7 +296,8 @@ def _report_test_use(serving: Serving, loop: Loop) -> None:
 
 def _log_deployment(serving: Serving, deployment: str, warning: str, loop: Loop) -> None:
     if not serving.test_kit:  # `coord.testing.in_memory` has replaced the deployment
-        _log.info("%s: %s", loop.name, deployment)
+        log = _log.debug if frameworks.role() is frameworks.SINGLE_JOB else _log.info  # or every job would log it
+        log("%s: %s", loop.name, deployment)
         if warning:
             _log.warning("%s: %s", loop.name, warning)
 

@@ -129,6 +129,7 @@ class ClientBackend(BaseBackend):
 
     def begin_run(self, timeout: float) -> None:
         loop = self._make_loop()
+        loop.noun = "coordinator"
         self._install(loop, self._make_view(loop))
         if self._local_host().data_dir is None:
             mark_candidate(loop, self._caller.owner, self._site)

@@ -84,6 +84,8 @@ class Loop:
 
     #: False in virtual time, where an executor's task blocks the caller that is advancing the time.
     has_threads = True
+    #: The word for the loop's owner in messages. The backend of a worker or a client replaces it.
+    noun = "member"
 
     def __init__(
         self,
@@ -251,7 +253,7 @@ class Loop:
         if engine is not None and engine.failure is not None:
             raise copy_error(engine.failure)
         if self._closed or engine is None:
-            raise ClosedError(f"member {self.name!r} has been stopped. Start a new one.")
+            raise ClosedError(f"{self.noun} {self.name!r} has been stopped. Start a new one.")
 
     def disown(self, error: CoordError) -> None:
         """Release the sockets in a forked child, and make all calls fail with `error`.
@@ -354,7 +356,8 @@ class Loop:
         if not call.wait(timeout):
             seconds = max(timeout, RESPONSE_SECONDS)
             raise Unavailable(
-                f"Member {self.name!r} did not answer within {seconds:g} s, because its thread is starved."
+                f"{self.noun.capitalize()} {self.name!r} did not answer within {seconds:g} s, because its thread is "
+                "starved."
             )
         return call.result()
 
@@ -540,7 +543,7 @@ class Loop:
         except BaseException as error:
             # This is a bug in coord or a dependency. Stopping is safer than answering heartbeats in a broken state.
             _log.exception("%s: stopped by an internal error", self.name)
-            failure = CoordError(f"member stopped by an internal error. Please report this bug: {error!r}")
+            failure = CoordError(f"{self.noun} stopped by an internal error. Please report this bug: {error!r}")
             logs.clean_up(_log, partial(engine.end, failure))
         self._release_resources()
 
@@ -700,7 +703,7 @@ class Loop:
         if engine is not None:
             if engine.failure is None and self._stop_deadline is not None:
                 timeout = self._stop_deadline - self.clock()
-            logs.clean_up(_log, partial(engine.end, ClosedError(f"member {self.name!r} has been stopped")))
+            logs.clean_up(_log, partial(engine.end, ClosedError(f"{self.noun} {self.name!r} has been stopped")))
         # From here on, posted functions run on the caller's thread.
         self._ended.set()
         for worker in list(self._workers):
@@ -715,7 +718,7 @@ class Loop:
 
         The loop has not sent them, but a caller may already have sent one as an inline call.
         """
-        error = (self._engine and self._engine.failure) or ClosedError(f"member {self.name!r} has been stopped")
+        error = (self._engine and self._engine.failure) or ClosedError(f"{self.noun} {self.name!r} has been stopped")
         # The loop's thread and late callers may come here at the same time.
         with self._sweeping:
             self._run_deferred()

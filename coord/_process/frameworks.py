@@ -38,6 +38,8 @@ _TEST_RUNNERS = ("unittest", "nose2", "nosetests", "_jb_unittest_runner.py")
 #: An application may have one of these names too, so they do not overrule a real request.
 _POSSIBLE_TEST_RUNNERS = ("trial", "green", "behave", "ward")
 
+SINGLE_JOB = Role("child", "it runs a single RQ job")
+
 
 def _program() -> str:
     """Return the name of the script or package that Python runs. A spawned child has that of its parent."""
@@ -115,7 +117,7 @@ def _task_child() -> Role | None:
             return Role("supervisor", "multiprocessing has only imported the main module in it")
     # RQ sets the variable in the parent too.
     if "RQ_JOB_ID" in os.environ and any(worker.is_horse for worker in instances("rq.worker", "BaseWorker")):
-        return Role("child", "it runs a single RQ job")
+        return SINGLE_JOB
     return None
 
 

@@ -307,7 +307,7 @@ class VirtualLoop(Loop):
         if self.engine.failure is None:
             for _ in self._leave():
                 pass  # each loop iteration advances virtual time
-        self.end(ClosedError(f"member {self.name!r} has been stopped"))
+        self.end(ClosedError(f"{self.noun} {self.name!r} has been stopped"))
 
     def end(self, error: CoordError) -> None:
         """Kill the process, and fail all of its pending calls with `error`."""

@@ -62,7 +62,9 @@ class Neighbours:
                 self.due = now + POLL_SECONDS_MAX
             # A process that stops removes its file, and has closed its session in a row that may still be unread.
             if process in exited and is_abandoned(session.instance):
-                _log.info("Ending the session of %s because its process has died", shown(session.owner))
+                # A queue's child for one job normally exits without closing its session, but has no locks by then.
+                log = _log.info if session.requests else _log.debug
+                log("Ending the session of %s because its process has exited", shown(session.owner))
                 closings.append(commands.close_dead_session(session.id))
         return closings
 

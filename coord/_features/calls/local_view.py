@@ -128,7 +128,9 @@ class LocalView(ABC):
             if loop.must_not_wait():
                 return store
             with suppress(CoordError):
-                if not loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS)):
+                loop.when(lambda: self.is_ready() or None, min(deadline, loop.clock() + FIRST_COPY_SECONDS))
+                # The first read may come long after a healthy start. A later outage has its own message.
+                if self.age() == float("inf"):
                     why = "no majority has been reachable" if self.lacks_majority() else "this copy has not caught up"
                     _log.warning("%s: %s since startup, so reads may be stale", loop.name, why)
         self.__dict__["config"] = store

@@ -85,6 +85,7 @@ class CheckOwner(Protocol):
 
     @property
     def may_run(self) -> bool: ...
+    def may_lack_slots(self, name: str) -> bool: ...
     def is_unreported(self, problem: object) -> bool: ...
     def on_call(self, name: str, following: float) -> None: ...
     def on_end(self, name: str, finding: Finding) -> None: ...
@@ -265,11 +266,12 @@ class ScheduleCheck:
             self.has_run = True
             if has_missed and self._timer.is_unreported((set_of(schedule.name), "missed")):
                 _log.warning(
-                    "Item %r of set %r missed its run before %s, and other items may have missed theirs. Unless "
-                    "the workers or their group were down, raise max_running or shorten the runs.",
+                    "Item %r of set %r missed its run before %s, and any other items may have missed theirs. Unless "
+                    "the workers or their group were down, shorten the runs or %s.",
                     item_of(schedule.name),
                     set_of(schedule.name),
                     run.key,
+                    "raise max_running" if self._timer.may_lack_slots(schedule.name) else "schedule them less often",
                 )
             self._timer.on_call(schedule.name, schedule.timetable.after(store.now()) or math.inf)
             ending = ""  # the call reports its own failure

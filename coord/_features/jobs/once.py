@@ -234,7 +234,7 @@ class JobSettings:
         slots: int = 0,
     ) -> None:
         #: The `max_running` of a set, whose items share these settings.
-        self._slots = slots
+        self.slots = slots
         self.name = name if callable(name) else check_name(name, "job", NAME_BYTES_MAX)
         if on_busy not in ("skip", "wait"):
             raise ConfigurationError(f'on_busy={on_busy!r} is invalid. Pass "skip" or "wait".')
@@ -309,11 +309,11 @@ class JobSettings:
     def new_slot(self, priority: int) -> Lock:
         name = str(self.name)
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
-        return new(job_lock(slots_job(name)), permits=self._slots, metric_label=slots_label(name))
+        return new(job_lock(slots_job(name)), permits=self.slots, metric_label=slots_label(name))
 
     def _new_locks(self, period: Period, priority: int) -> list[Lock]:
         new = partial(Lock, self.caller, priority=priority, lock_delay=self._lock_delay, fenced=self._fenced)
-        if self._slots:
+        if self.slots:
             return [self.new_slot(priority), labelled(new(job_lock(period.name)), job_lock(set_of(period.name)))]
         if not period.has_own_lock:
             return [publishing(new(job_lock(period.name)), encode_value(period.key) if period.explicit else b"")]

@@ -200,6 +200,11 @@ class Timer:
         else:
             self._loop.post(partial(self._on_end, name, finding))
 
+    def may_lack_slots(self, name: str) -> bool:
+        """Return whether the set of the item `name` has more items than its `max_running`."""
+        feed = self._feeds.get(set_of(name))
+        return feed is not None and feed.has_more_items_than_slots
+
     def is_unreported(self, problem: object) -> bool:
         """Return whether to log the problem now. Repeats are rate-limited.
 

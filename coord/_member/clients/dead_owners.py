@@ -341,8 +341,9 @@ class DeadOwners:
             session = self._session_of(owner, only)
             if session and now >= closing.next_attempt_at:
                 closing.next_attempt_at = now + _RETRY_HEARTBEATS * replica.options.heartbeat
-                log = _log.debug if closing.is_logged else _log.info
-                log("%s: ending the session of %s because its process has died", replica.identity.name, owner)
+                # A queue's child for one job normally exits without closing its session, but has no locks by then.
+                log = _log.info if replica.machine.sessions[session].requests and not closing.is_logged else _log.debug
+                log("%s: ending the session of %s because its process has exited", replica.identity.name, owner)
                 closing.is_logged = True
                 replica.outbox.add(encode_entry(commands.close_dead_session(session)))
             elif now >= closing.give_up_at:

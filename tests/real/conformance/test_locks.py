@@ -477,7 +477,7 @@ def test_stop_ends_holds_and_waits(here, name):
     lock, sequencer = here.lock(name), hold.sequencer
     hold.on_lost(reasons.put)
     waiter = enqueue(here.lock(name))
-    with pytest.raises(coord.LockLost, match="its member was stopped"), here.lock(f"{name}-2"):
+    with pytest.raises(coord.LockLost, match="its coordinator was stopped"), here.lock(f"{name}-2"):
         here.stop()
     assert isinstance(waiter.exception(MAX_WAIT), coord.ClosedError)
     assert (hold.held(), hold.lost.is_set(), reasons.get(timeout=MAX_WAIT)) == (False, True, "closed")
@@ -488,9 +488,9 @@ def test_stop_ends_holds_and_waits(here, name):
     with pytest.raises((coord.ClosedError, coord.NotHeld)):
         lock.release()
     for release in (hold.release, hold.downgrade):
-        with pytest.raises(coord.NotHeld, match="was lost, because its member was stopped"):
+        with pytest.raises(coord.NotHeld, match="was lost, because its coordinator was stopped"):
             release()
-    with pytest.raises(coord.LockLost, match="its member was stopped"):
+    with pytest.raises(coord.LockLost, match="its coordinator was stopped"):
         hold.check()
 
 

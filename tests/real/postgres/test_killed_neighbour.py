@@ -13,7 +13,7 @@ import coord
 from coord._backends.postgres.neighbours import Neighbours
 from coord._features.calls.caller import caller_of
 from coord._platform import processes
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 _HOLDER = """
 import sys, coord
@@ -58,6 +58,15 @@ def test_a_running_worker_gets_the_lock(hold, connect):
     assert lock.acquire(blocking=False) is None
     kill(holder)
     assert lock.acquire(timeout=MAX_WAIT)
+
+
+@pytest.mark.parametrize(("ending", "level"), [("", "INFO"), (".release(); here.config['done'] = True", "DEBUG")])
+def test_an_exit_is_announced_only_if_it_leaves_a_lock(ending, level, hold, connect, url, group, caplog):
+    caplog.set_level("DEBUG", "coord.session")
+    kill(hold("-c", _HOLDER.replace(".acquire()", f".acquire(){ending}"), url, group))
+    connect()
+    until(lambda: "Ending the session" in caplog.text, "the end of the session")
+    assert {record.levelname for record in caplog.records if "Ending the session" in record.getMessage()} == {level}
 
 
 def test_a_poll_reads_the_status_of_the_blocking_holder_and_of_one_other_process(hold, connect, monkeypatch):

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 import coord
+from coord._platform import logs
 from coord.testing import Group
+from support.waiting import MAX_WAIT
 
 
 @pytest.fixture
@@ -88,6 +90,23 @@ def test_without_a_majority_the_first_read_returns_the_local_copy(group: Group) 
     assert started_at + 1.0 <= group.now < started_at + 1.5
     assert node.config["flag"] == "old" and group.now < started_at + 1.5, "only the first one waits"
     assert not node.wait_ready(1.0)
+
+
+def test_a_first_read_in_a_later_outage_does_not_blame_the_startup(
+    group: Group, caplog: pytest.LogCaptureFixture
+) -> None:
+    back, other = followers(group)
+    other.config["flag"] = "old"
+    other.config["later"] = "so that every disk records that the flag is committed"
+    group.run(1.0)
+    group.kill(back)
+    node = group.restart(back.name)
+    group.run(10.0)
+    group.partition([node])
+    group.run(10.0)
+    assert node.config["flag"] == "old"
+    logs.flush(MAX_WAIT)
+    assert "since startup" not in caplog.text
 
 
 def test_reads_of_several_keys_are_as_fresh_as_reads_of_one(group: Group) -> None:

@@ -196,6 +196,14 @@ def test_an_overloaded_set_starves_no_item_and_reports_the_missed_runs(site, cap
     counts = Counter(run.name for run in site.runs)
     assert min(counts[item] for item in "abcdef") >= 2
     assert "missed its run before" in logged(caplog)
+    assert "or raise max_running" in logged(caplog)
+
+
+def test_a_set_with_a_slot_for_each_item_is_not_advised_to_raise_max_running(single, caplog):
+    declare(single, lambda run: single.group.run(5), max_running=1).set("a", 2)
+    single.run_until(NOON + 20)
+    assert "missed its run before" in logged(caplog)
+    assert "max_running" not in logged(caplog)
 
 
 def test_a_run_that_waits_beyond_its_grace_is_reported(single, caplog):

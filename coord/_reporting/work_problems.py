@@ -157,7 +157,9 @@ def _of_set(job: JobStatus, summary: SetSummary, backend: BackendName) -> Proble
     remedy = _how_to_run(worst.schedule.name, job.items[worst.schedule.name]) + "`coord job show` lists the items."
     expired = sum(item.state == "overdue" and item.schedule.grace_end <= job.as_of for item in summary.items.values())
     if counts["overdue"] > expired or (expired and counts[RUNNING]):
-        remedy += f" If runs hang, {_how_to_cancel(backend)}. If they wait too long for a slot, raise `max_running`."
+        remedy += f" If runs hang, {_how_to_cancel(backend)}."
+        if counts["items"] > 1:
+            remedy += " If they wait too long for a slot, raise `max_running`."
     return Problem(worst.state, Subject("job", summary.name), text, remedy)
 
 

@@ -17,6 +17,7 @@ TABLES = {
     "commits.mutants": lambda edit: rewritten([edit]),
     "elastic.mutants": lambda mutant: rewritten([mutant.edit]),
     "elastic.test_majority_lost": lambda row: rewritten([row[0]]),
+    "elastic.test_returning_voters": lambda row: rewritten([row[0]]),
     "exhaustive.mutants": applied_to_search,
     "machine.test_reference_mutants": lambda edit: rewritten([edit]),
     "paxos.mutants": lambda row: rewritten(edits_of(row)),

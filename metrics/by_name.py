@@ -215,8 +215,9 @@ class PerNameTotals:
                 continue
             subject = self._subject(name)
             if subject[0] == LOCK:
-                yield "coord_named_lock_holders", subject, 1
-                yield _OLDEST_HOLD, subject, granted_at
+                yield "coord_named_lock_holders", subject, valid
+                if valid:
+                    yield _OLDEST_HOLD, subject, granted_at
             elif subject[0] == JOB:
                 yield "coord_job_running", subject, 1
             else:

@@ -60,19 +60,18 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
     return [(name, max(0.0, now - pause.since)) for name, pause in active_pauses(pauses, now).items()]
 
 
-def with_state(reading: MetricsReading, copy: IndexedState, now: float) -> MetricsReading:
-    """Add the metrics that are derived from the replicated state to `reading`. `now` is a Unix timestamp."""
+def with_state(reading: MetricsReading, copy: IndexedState, loop: Loop) -> MetricsReading:
+    """Add the metrics that are derived from the replicated state to `reading`."""
+    now = loop.wall_clock()
     overview = copy.schedule_index.overview(job_summaries(copy, now, complete=True), now, complete=True)
     shards = copy.shard_index.summaries()
     reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
+    reading = reading._replace(jobs=overview.jobs, schedules=overview.schedules, paused=_paused(overview.pauses, now))
+    if not loop.engine.can_send and loop.clock() >= loop.engine.lease.valid_until:
+        return reading  # the copy still lists the holders from before the outage, whose leases may have expired too
     reading.sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
     locks = list(copy.machine.locks.records())
-    return reading._replace(
-        jobs=overview.jobs,
-        schedules=overview.schedules,
-        paused=_paused(overview.pauses, now),
-        led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)],
-    )
+    return reading._replace(led=[lock.name for lock in locks if lock.holders and lock.name.startswith(ELECTION)])
 
 
 class WorkerReader:
@@ -85,7 +84,7 @@ class WorkerReader:
         # The metrics must not keep a coordinator alive that the application has dropped.
         self._caller, self._loop = weakref.ref(caller), loop
         self.patterns: Sequence[str] = caller.options.metric_patterns
-        self._noticed = 0, 0, 0
+        self._noticed = 0, 0, 0, True
 
     @property
     def counters(self) -> Counters:
@@ -94,7 +93,8 @@ class WorkerReader:
     def notice_changes(self) -> None:
         """Notify the metrics publisher if a polled value has changed. Call this about once a second."""
         engine = self._loop.engine
-        numbers = engine.unanswered, len(engine.watches), engine.numbering.given_up
+        has_lease = self._loop.clock() < engine.lease.valid_until
+        numbers = engine.unanswered, len(engine.watches), engine.numbering.given_up, has_lease
         if numbers != self._noticed:
             self._noticed = numbers
             engine.counters.changed()
@@ -106,7 +106,9 @@ class WorkerReader:
         if caller is not None:
             declared += [job_lock(name) for name in list(JOB_NAMES.get(caller))]
             declared += [election_lock(name) for name, candidates in ELECTIONS.get(caller).copy().items() if candidates]
-        return MetricsReading(self._sample(), holds, waiting, declared, session=engine.lease.session)
+        sample = self._sample()
+        sample.gauges["coord_locks_held",] = sum(valid for _, _, valid in holds)
+        return MetricsReading(sample, holds, waiting, declared, session=engine.lease.session)
 
     def _sample(self) -> Sample:
         return activity_sample(self.current_counters())
@@ -297,7 +299,7 @@ class MemberReader(WorkerReader):
         # A member without a leader may not know the newest sessions.
         is_current = replica.core.leader is not None and len(sessions) <= _SESSIONS_MAX
         reading = super().read()._replace(sessions=tuple(sessions) if is_current else None)
-        return with_state(reading, replica, self._loop.wall_clock())
+        return with_state(reading, replica, self._loop)
 
     def _sample(self) -> Sample:
         status = self.status()

@@ -96,7 +96,7 @@ class PostgresReader(WorkerReader):
         self._copy = self._engine.indexes
 
     def read(self) -> MetricsReading:
-        return with_state(super().read(), self._copy, self._loop.wall_clock())
+        return with_state(super().read(), self._copy, self._loop)
 
     def _sample(self) -> Sample:
         sample, machine = client_sample(self.current_counters()), self._copy.machine

@@ -18,6 +18,7 @@ from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord.errors import ConfigurationError
+from coord.metrics import multiprocess_files
 from coord.metrics.default_registry import Unset
 from coord.transports.address import Address, parse_bind
 
@@ -73,13 +74,13 @@ def load(registry: Registry | Unset | None, address: Address | None) -> bool:
         remedy = "Import coord.metrics.http and coord.metrics.multiprocess while the process can still read them."
         if address is not None or not isinstance(registry, Unset):
             raise ConfigurationError(f"{failure} Nothing was started. {remedy}") from error
-        _warn_once(f"{failure} The member is running without metrics. {remedy}")
+        warn_once(f"{failure} The member is running without metrics. {remedy}")
         return False
     return True
 
 
 @cache
-def _warn_once(message: str) -> None:
+def warn_once(message: str) -> None:
     _log.warning("%s", message)
 
 
@@ -142,6 +143,12 @@ def expose(
         if mirror and collector.is_multiprocess():
             with starting_metrics(required=retries is None):
                 shared = multiprocess.MultiprocessWriter(source, _mirroring)
+        elif mirror and multiprocess_files.is_configured():
+            warn_once(
+                "coord's metrics are missing from PROMETHEUS_MULTIPROC_DIR, because the variable was set after "
+                "prometheus_client was imported. Set it before the process starts, or load the .env file before that "
+                "import."
+            )
         if address is None or health is None:
             return unexport
         if retries is None:

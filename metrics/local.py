@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from coord._platform.clock import clock
 from coord._platform.interrupts import call_locked
@@ -23,6 +24,7 @@ class LocalSource:
         self._reader, self._totals = reader, PerNameTotals(reader, MemoryNameStore())
         self._updating = new_lock()
         self._pid = os.getpid()
+        self.on_read: Callable[[], None] = lambda: None
 
     def catch_up(self) -> None:
         """Process the events that have been queued since the last scrape. Never blocks.
@@ -35,6 +37,7 @@ class LocalSource:
     def read(self) -> dict[Key, float]:
         if os.getpid() != self._pid:
             return {}  # a forked child has only a copy, which no longer changes
+        self.on_read()
         reading = self._reader.read()
         call_locked(self._updating, lambda: self._totals.update(reading), _BUSY_SECONDS)
         return with_labels(self._totals.sample(reading), self._totals.table, clock())

@@ -34,6 +34,11 @@ _RETENTION_SECONDS = 600.0
 _SLOTS_MAX = 64
 
 
+def is_configured() -> bool:
+    """Return whether the environment names a directory, even if prometheus_client has not noticed it."""
+    return any(map(os.environ.get, ("PROMETHEUS_MULTIPROC_DIR", "prometheus_multiproc_dir")))
+
+
 def directory() -> Path:
     return Path(os.environ.get("PROMETHEUS_MULTIPROC_DIR") or os.environ["prometheus_multiproc_dir"])  # noqa: SIM112
 
@@ -94,6 +99,14 @@ class NodeFiles:
             for key, number in gauges.items():
                 file.write_value(key, value=number, timestamp=now)
         os.utime(path)
+
+    def update_times(self) -> set[float]:
+        """Return the modification times of this node's gauge files, including those of other processes."""
+        times = set()
+        for path in matching(f"{_GAUGES}_{self._node_id}-*.db"):
+            with suppress(OSError):
+                times.add(os.stat(path).st_mtime)
+        return times
 
 
 def remove_expired() -> None:

@@ -39,9 +39,11 @@ from coord._platform.strings import shortened
 from coord._process import shutdown, startups
 from coord.errors import ConfigurationError
 from coord.health import ClientHealth, Health
+from coord.metrics import multiprocess_files
 from coord.metrics.default_registry import Registry, Unset
 from coord.metrics.export import expose, load, parse_metrics_address, starting_metrics
 from coord.metrics.local import LocalSource
+from coord.metrics.partial_page import PartialPageCheck
 from coord.options import KEY_BYTES_MAX
 from coord.transports.address import parse_peer
 from coord.transports.base import Transport
@@ -168,6 +170,8 @@ class ClientBackend(BaseBackend):
         if load(self._registry, self._site):
             source = LocalSource(self._caller.group, self._caller.name, self._make_reader(loop))
             loop.periodic_tasks.append(source.catch_up)
+            if self._site is None and not multiprocess_files.is_configured():
+                _check_for_partial_page(loop, source)
             retries = None if self.needs_metrics else loop.periodic_tasks
             self._unexpose = expose(source, self._registry, self._site, self.health(), retries=retries, share=True)
             loop.keep_alive = self._caller  # only `stop` takes it out of the registry
@@ -295,6 +299,18 @@ def _member(
         last_contact=float("inf") if contact < 0 else contact / 1_000_000_000,
         incarnation=incarnation,
     )
+
+
+def _check_for_partial_page(loop: Loop, source: LocalSource) -> None:
+    check = PartialPageCheck(source.group)
+
+    def announce() -> None:
+        if loop.engine.own.is_open:  # the cluster ID is unknown before that
+            check.announce(loop.engine.identity.cluster_id)
+
+    source.on_read = check.on_scrape
+    loop.at_end.append(check.close)
+    loop.periodic_tasks.append(announce)
 
 
 def process_name(stem: str | None) -> str | None:

@@ -57,6 +57,7 @@ from coord._platform.threads import ReentrantEvent, is_awaited, join, start_thre
 from coord._process import shutdown, startups
 from coord.errors import ConfigurationError, CoordError, IdentityError, Unavailable
 from coord.health import why_not_accepting
+from coord.metrics import multiprocess_files
 from coord.metrics.export import expose, has_application_metrics, load, starting_metrics
 from coord.metrics.files import MetricsDirectory
 from coord.metrics.shared import Publisher, SharedSource, member_has_port
@@ -88,6 +89,8 @@ _START_SECONDS = 60.0
 _LOAD_SECONDS = 15.0
 #: Seconds that a new member gets to publish its metrics. A short script has also ended by then, and needs no warning.
 _PUBLISH_SECONDS = 5.0
+#: Seconds within which the member's process must update `PROMETHEUS_MULTIPROC_DIR`. It normally does so every second.
+_MIRROR_SECONDS = 15.0
 
 
 class HostMember(MemberBackend):
@@ -381,6 +384,7 @@ class Host:
                 self._supervise(member)
             elif self._attached:
                 self._check_metrics_port()
+                self._check_multiprocess_files()
                 self._wake.wait()
                 self._wake.clear()
             else:
@@ -406,6 +410,27 @@ class Host:
                 _holder(self._path),
                 self._path,
             )
+
+    def _check_multiprocess_files(self) -> None:
+        """Warn if the member's process does not write the metrics to this process's `PROMETHEUS_MULTIPROC_DIR`."""
+        if self._wanted.config.registry is None or not multiprocess_files.is_configured():
+            return
+        node_files = multiprocess_files.NodeFiles(self._wanted.group, self._wanted.name)
+        before = node_files.update_times()
+        # Check several times, because a server that restarts may have just emptied the directory.
+        for _ in range(5):
+            if self._wake.wait(_MIRROR_SECONDS / 5) or not multiprocess_files.is_configured():
+                return
+            if node_files.update_times() - before:
+                return
+        _log.warning(
+            "coord's metrics are missing from PROMETHEUS_MULTIPROC_DIR=%s, because process %s runs the member for "
+            "data_dir %s and does not write them there. Start every process that uses data_dir with the same "
+            "PROMETHEUS_MULTIPROC_DIR, and without registry=None.",
+            multiprocess_files.directory(),
+            _holder(self._path),
+            self._path,
+        )
 
     def _supervise(self, member: HostMember | Helper) -> None:
         """Supervise the member until it fails or this process stops. Move it to a helper process if necessary."""

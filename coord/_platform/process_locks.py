@@ -76,6 +76,13 @@ def read(name: str) -> Record | None:
     return None
 
 
+def names(prefix: str) -> set[str]:
+    """Return the names of the held and free locks that start with `prefix`."""
+    with ignoring(OSError):
+        return {name for name in os.listdir(own_directory(_directory())) if name.startswith(prefix)}
+    return set()
+
+
 def _stamp(file_id: str) -> str:
     # On some network file systems, a held file appears unlocked to other machines.
     return f"{socket.gethostname()!a} {file_id}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -25,7 +26,7 @@ _log = Log("coord.health")
 
 #: A problem is logged once it has lasted this many seconds, so that restarts and elections cause no warning.
 LASTING_SECONDS = 30.0
-#: The shortest interval between two checks of the application's work, and the share of the time that they may take.
+#: The shortest interval between two checks of the application's work, and the share of a CPU that they may take.
 _WORK_SECONDS = 10.0
 _WORK_SHARE = 0.001
 _WORK_SECONDS_MAX = 60.0
@@ -131,6 +132,8 @@ class ProblemMonitor:
         self._loop.engine.counters.problems = {kind: counts[kind] for kind in KINDS if kind != "stale"}
 
     def _check_work(self, now: float) -> None:
+        # Elapsed time would include the waits for a CPU or the GIL, and so delay the checks on a busy machine.
+        started = time.thread_time()
         try:
             self._of_work = self._find_work_problems()
         except Exception:
@@ -138,7 +141,7 @@ class ProblemMonitor:
             _log.exception("%s: cannot check the jobs, elections and locks for problems. Retrying.", self._loop.name)
             self._work_due = now + _WORK_SECONDS_MAX
             return
-        self._work_due = now + min(max(_WORK_SECONDS, (self._loop.clock() - now) / _WORK_SHARE), _WORK_SECONDS_MAX)
+        self._work_due = now + min(max(_WORK_SECONDS, (time.thread_time() - started) / _WORK_SHARE), _WORK_SECONDS_MAX)
         if self._is_reporter():
             self._work_log.update(self._of_work, now)
 

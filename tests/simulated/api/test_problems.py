@@ -2,6 +2,7 @@
 
 import re
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
@@ -62,6 +63,25 @@ def site(monkeypatch):
         monkeypatch.setattr(monitor, "_log", observed)
         observed.advance(2)
         yield observed
+
+
+@pytest.mark.parametrize(("cpu_seconds", "checks"), [(0.001, 6), (0.5, 1)])
+def test_only_cpu_time_delays_the_next_check_of_the_work(site, monkeypatch, cpu_seconds, checks):
+    def find():
+        loop.clock.return_value += 0.5
+        cpu.thread_time.return_value += cpu_seconds
+        return []
+
+    loop = mock.Mock(engine=caller_of(site.group["a"]).loop.engine, **{"clock.return_value": 0.0})
+    loop.failed_writes.count = 0
+    cpu = mock.Mock(**{"thread_time.return_value": 0.0})
+    monkeypatch.setattr(monitor, "time", cpu, raising=False)
+    task = monitor.ProblemMonitor(loop, "coord", loop.engine)
+    task._find_work_problems = mock.Mock(side_effect=find)
+    for second in range(65):
+        loop.clock.return_value = second
+        task()
+    assert task._find_work_problems.call_count == checks
 
 
 def test_a_rolling_restart_logs_nothing(site):

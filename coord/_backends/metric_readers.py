@@ -60,14 +60,14 @@ def _paused(pauses: list[Pause], now: float) -> list[tuple[str, float]]:
     return [(name, max(0.0, now - pause.since)) for name, pause in active_pauses(pauses, now).items()]
 
 
-def with_state(reading: MetricsReading, copy: IndexedState, loop: Loop) -> MetricsReading:
+def with_state(reading: MetricsReading, copy: IndexedState, loop: Loop, *, has_group: bool) -> MetricsReading:
     """Add the metrics that are derived from the replicated state to `reading`."""
     now = loop.wall_clock()
     overview = copy.schedule_index.overview(job_summaries(copy, now, complete=True), now, complete=True)
     shards = copy.shard_index.summaries()
     reading.sample.gauges["coord_shards_items",] = sum(one.items for one in shards)
     reading = reading._replace(jobs=overview.jobs, schedules=overview.schedules, paused=_paused(overview.pauses, now))
-    if not loop.engine.can_send and loop.clock() >= loop.engine.lease.valid_until:
+    if not has_group and loop.clock() >= loop.engine.lease.valid_until:
         return reading  # the copy still lists the holders from before the outage, whose leases may have expired too
     reading.sample.gauges["coord_shards_unowned",] = sum(one.unowned for one in shards)
     locks = list(copy.machine.locks.records())
@@ -299,7 +299,7 @@ class MemberReader(WorkerReader):
         # A member without a leader may not know the newest sessions.
         is_current = replica.core.leader is not None and len(sessions) <= _SESSIONS_MAX
         reading = super().read()._replace(sessions=tuple(sessions) if is_current else None)
-        return with_state(reading, replica, self._loop)
+        return with_state(reading, replica, self._loop, has_group=replica.can_send)
 
     def _sample(self) -> Sample:
         status = self.status()

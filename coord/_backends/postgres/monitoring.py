@@ -96,7 +96,9 @@ class PostgresReader(WorkerReader):
         self._copy = self._engine.indexes
 
     def read(self) -> MetricsReading:
-        return with_state(super().read(), self._copy, self._loop)
+        # If the database rejects writes, each new connection works briefly, but no lease can be renewed.
+        has_group = self._engine.can_send and not self._engine.write_error
+        return with_state(super().read(), self._copy, self._loop, has_group=has_group)
 
     def _sample(self) -> Sample:
         sample, machine = client_sample(self.current_counters()), self._copy.machine

@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from contextlib import closing
+from unittest import mock
 from urllib.request import urlopen
 
 import pytest
@@ -15,6 +16,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import coord
 import coord.aio
+from coord._backends.postgres.monitoring import PostgresReader
 from coord._features.calls.caller import caller_of
 from monitoring.exposition import Page, await_values
 from support.ports import free_port
@@ -87,6 +89,19 @@ def test_an_outdated_copy_is_marked(connect, proxy, postgres):
     assert json.loads(health.report())["node"] == client.name, "the last report is still shown"
     proxy.target = postgres.port
     expect(connected=True)
+
+
+def test_a_process_that_cannot_renew_its_lease_reports_no_leader(connect):
+    client = connect()
+    client.election("boss").volunteer()
+    caller = caller_of(client)
+    loop = caller.loop
+    reader = PostgresReader(caller, loop)
+    until(lambda: reader.read().led, "the election")
+    reader._loop = mock.Mock(engine=loop.engine, wall_clock=loop.wall_clock, clock=lambda: loop.clock() + 3600)
+    for can_send, write_error, has_leader in (True, "", True), (False, "", False), (True, "disk full", False):
+        reader._engine = mock.Mock(can_send=can_send, write_error=write_error)
+        assert bool(reader.read().led) == has_leader
 
 
 _PREFORK = """

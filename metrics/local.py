@@ -10,7 +10,7 @@ from coord._platform.interrupts import call_locked
 from coord._platform.mutexes import new_lock
 from coord.metrics.by_name import MetricsReader, PerNameTotals, with_labels
 from coord.metrics.families import Key
-from coord.metrics.names import MemoryNameStore
+from coord.metrics.names import MemoryNameStore, Table
 
 #: Seconds that a scrape waits for another thread to aggregate events. After that it returns slightly stale counts.
 _BUSY_SECONDS = 0.1
@@ -21,7 +21,9 @@ class LocalSource:
 
     def __init__(self, group: str, name: str, reader: MetricsReader) -> None:
         self.group, self.name = group, name
-        self._reader, self._totals = reader, PerNameTotals(reader, MemoryNameStore())
+        self._reader = reader
+        self._names = MemoryNameStore()
+        self._totals = PerNameTotals(reader, self._names)
         self._updating = new_lock()
         self._pid = os.getpid()
         self.on_read: Callable[[], None] = lambda: None
@@ -33,6 +35,10 @@ class LocalSource:
         """
         if self._totals.events:
             call_locked(self._updating, self._totals.update, 0)
+
+    def update_names(self, change: Callable[[Table], Table]) -> None:
+        """Change the name table, unless another thread keeps it busy."""
+        call_locked(self._updating, lambda: self._names.update(change), _BUSY_SECONDS)
 
     def read(self) -> dict[Key, float]:
         if os.getpid() != self._pid:

@@ -8,7 +8,7 @@ writes the metrics of all workers.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 
@@ -18,7 +18,10 @@ from prometheus_client.multiprocess import MultiProcessCollector
 from coord._platform.clock import clock
 from coord._platform.forks import ForkGuard
 from coord._platform.logs import Log
+from coord.metrics import names
 from coord.metrics.collector import MetricsSource, NodeCollector
+from coord.metrics.families import LOCK
+from coord.metrics.local import LocalSource
 from coord.metrics.multiprocess_files import COUNTER_TYPES, NodeFiles, encode_key, matching, remove_expired
 from coord.metrics.periodic_writer import PeriodicWriter
 from coord.metrics.shared import SharedSource
@@ -28,6 +31,10 @@ _log = Log("coord.metrics")
 _INTERVAL_SECONDS = 1.0
 #: Seconds between searches for the files of dead processes.
 _EXPIRY_INTERVAL_SECONDS = 3.0
+#: The counters of an evicted name stay in the files, so eviction stops once they have this many lock names.
+_LOCK_NAMES_MAX = 100
+#: Seconds between counts of those names while this node's names do not change.
+_COUNT_INTERVAL_SECONDS = 60.0
 
 _Key = tuple[str, frozenset[tuple[str, object]]]
 
@@ -46,6 +53,10 @@ class MultiprocessWriter(PeriodicWriter):
         #: The part of each counter that is already in the files, by `_key`. A `SharedSource` does not start at zero,
         #: because earlier processes wrote part of its counts. None until that part has been read.
         self._counted: dict[_Key, float] | None = None if isinstance(source, SharedSource) else {}
+        #: This node's lock names at the last count, when to count again, and whether the limit was reached.
+        self._lock_names: set[str] = set()
+        self._count_at = clock()
+        self._is_full = False
         self.start()
 
     def _warn(self, error: Exception) -> None:
@@ -61,6 +72,8 @@ class MultiprocessWriter(PeriodicWriter):
         with suppress(Exception):
             self._write()
         self._collector.remove(self._source)
+        if self._is_full:
+            self._pin_locks(False)  # the node's next process may not use the directory
         with suppress(Exception):
             self._write()
 
@@ -83,6 +96,20 @@ class MultiprocessWriter(PeriodicWriter):
                         file.write_value(file_key, value=stored + added, timestamp=0.0)
                     self._counted[key] = number
         self._files.set_gauges({file_key: number for file_key, _, number in _series(families, "gauge")})
+        self._limit_lock_names(_lock_names(families))
+
+    def _limit_lock_names(self, own: set[str]) -> None:
+        if len(own) < names.CAPS[LOCK]:
+            return  # only a full table evicts names
+        if own != self._lock_names or clock() >= self._count_at:
+            self._is_full = len(_lock_names(_merged(matching("counter_coord-*.db")))) >= _LOCK_NAMES_MAX
+            self._lock_names = own
+            self._count_at = clock() + _COUNT_INTERVAL_SECONDS
+        self._pin_locks(self._is_full)
+
+    def _pin_locks(self, is_pinned: bool) -> None:
+        if isinstance(self._source, LocalSource | SharedSource):
+            self._source.update_names(lambda table: names.pin_locks(table, is_pinned, clock()))
 
 
 @cache
@@ -109,10 +136,19 @@ def _key(name: str, labels: dict[str, str]) -> _Key:
     return name, frozenset((label, float(value) if label == "le" else value) for label, value in labels.items())
 
 
+def _merged(files: list[str]) -> list[Metric]:
+    return list(MultiProcessCollector.merge(files, accumulate=False))  # type: ignore[no-untyped-call]
+
+
+def _lock_names(families: Iterable[Metric]) -> set[str]:
+    """Return the names of the locks that have their own series. Each has a count of losses, even if that is 0."""
+    losses = (family for family in families if family.name == "coord_named_lock_losses")
+    return {sample.labels["name"] for family in losses for sample in family.samples} - {names.OTHER}
+
+
 def _in_files() -> dict[_Key, float]:
     """Return the sums of coord's counters in the files of all processes."""
-    files = [file for kind in COUNTER_TYPES for file in matching(f"{kind}_*.db")]
-    families = MultiProcessCollector.merge(files, accumulate=False)  # type: ignore[no-untyped-call]
+    families = _merged([file for kind in COUNTER_TYPES for file in matching(f"{kind}_*.db")])
     samples = (sample for family in families if family.name.startswith("coord_") for sample in family.samples)
     return {_key(sample.name, sample.labels): sample.value for sample in samples}
 

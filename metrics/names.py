@@ -84,6 +84,18 @@ def admit(table: Table, used: Iterable[Subject], known: Iterable[Subject], now: 
     return updated
 
 
+def pin_locks(table: Table, is_pinned: bool, now: float) -> Table:
+    """Return a copy of `table` in which the eviction of lock names is disabled, or enabled again.
+
+    A pinned name has an infinite time of last use, so no process evicts it, whatever its settings and its release.
+    """
+    updated = dict(table)
+    for subject, (id, used) in table.items():
+        if subject[0] == LOCK and (used == math.inf) != is_pinned:
+            updated[subject] = id, math.inf if is_pinned else now
+    return updated
+
+
 def id_of(table: Table, subject: Subject) -> int | None:
     """Return the ID under which `subject` is counted, or None if it is not in the name table yet."""
     entry = table.get(subject) or table.get((subject[0], OTHER))

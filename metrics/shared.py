@@ -15,6 +15,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import Any
@@ -264,6 +265,11 @@ class SharedSource:
                 for key, value in content.get("gauges", {}).items():
                     total.merge_gauge(key, value)
         return with_labels(total, table, now)
+
+    def update_names(self, change: Callable[[Table], Table]) -> None:
+        """Change the name table, unless it is busy or cannot be written."""
+        with suppress(OSError):  # the publishers log a lasting failure
+            self._directory.update(change)
 
     def _mark_scraped(self) -> float:
         """Ask the member for periodic writes, and return the time of the first such request."""

@@ -7,7 +7,7 @@ from coord._client.counters import Counters
 from coord._records.job_summary import JobSummary, KeyCounts
 from coord.metrics import by_name, names
 from coord.metrics.by_name import MetricsReading, PerNameTotals, with_labels
-from coord.metrics.families import JOB, LOCK, Sample
+from coord.metrics.families import ELECTION, JOB, LOCK, Sample
 
 CAP, DAY = names.CAPS[LOCK], names.EVICTION_SECONDS
 
@@ -130,6 +130,16 @@ def test_an_election_is_leaderless_for_an_hour_and_then_retired(node):
 
 def test_a_leader_without_a_valid_lease_is_not_shown_as_leading(node):
     assert node.scrape(holds=[("election:cron", 0.0, False)])["coord_election_is_leader", "cron"] == 0
+
+
+def test_a_lock_without_a_valid_lease_is_not_shown_as_held(node):
+    found = node.scrape(holds=[("stock", 0.0, False)])
+    assert found["coord_named_lock_holders", "stock"] == found["coord_named_lock_oldest_hold_seconds", "stock"] == 0
+
+
+def test_pinning_locks_does_not_affect_other_names():
+    table = names.admit({}, [(JOB, "report"), (ELECTION, "cron")], [], 0.0)
+    assert names.pin_locks(table, True, 1.0) == table
 
 
 def test_events_wait_while_another_process_changes_the_table(node, monkeypatch):

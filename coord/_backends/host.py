@@ -90,7 +90,7 @@ _LOAD_SECONDS = 15.0
 #: Seconds that a new member gets to publish its metrics. A short script has also ended by then, and needs no warning.
 _PUBLISH_SECONDS = 5.0
 #: Seconds within which the member's process must update `PROMETHEUS_MULTIPROC_DIR`. It normally does so every second.
-_MIRROR_SECONDS = 15.0
+_MIRROR_SECONDS = 15
 
 
 class HostMember(MemberBackend):
@@ -417,9 +417,9 @@ class Host:
             return
         node_files = multiprocess_files.NodeFiles(self._wanted.group, self._wanted.name)
         before = node_files.update_times()
-        # Check several times, because a server that restarts may have just emptied the directory.
-        for _ in range(5):
-            if self._wake.wait(_MIRROR_SECONDS / 5) or not multiprocess_files.is_configured():
+        # Count the waits instead of reading the clock, so that a suspended machine causes no warning.
+        for _ in range(_MIRROR_SECONDS):
+            if self._wake.wait(1.0) or not multiprocess_files.is_configured():
                 return
             if node_files.update_times() - before:
                 return

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 import threading
 import time
 from contextlib import suppress
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
@@ -15,7 +18,7 @@ from conformance.holds import enqueue, in_thread, sync, take
 from conformance.memory_database import Connection, Store
 from coord._features.jobs.once import records
 from monitoring.exposition import WRITES, Page, await_values
-from support.waiting import MAX_WAIT
+from support.waiting import MAX_WAIT, until
 
 ODD_NAME = 'say "hi"\n\\n {a="b"}, ü 漢\\'
 
@@ -216,3 +219,19 @@ def test_names_are_grouped_by_patterns_and_capped(create, metrics, fork):
     holds = page.by_name("coord_named_lock_hold_seconds_count")
     assert holds == {"customer/*": 2, "other": 3} | {f"lock-{number}": 1 for number in range(49)}
     assert len(page.by_name("coord_job_running")) == 101
+
+
+def test_a_scraped_client_warns_about_other_workers(is_client, create, metrics, monkeypatch):
+    warnings = []
+    monkeypatch.setattr("coord.metrics.partial_page.warn_once", warnings.append)
+    monkeypatch.setattr("coord.metrics.partial_page._OVERLAP_SECONDS_MAX", 0.0)
+    # With changing process ids, the client's own file appears to belong to another worker.
+    monkeypatch.setattr("coord.metrics.partial_page.os", mock.Mock(wraps=os, getpid=itertools.count().__next__))
+    create(registry=metrics.registry).start()
+    assert not warnings
+
+    def is_as_expected():
+        metrics.scrape()
+        return len(warnings) == is_client
+
+    until(is_as_expected, "the warning", interval=0.1)

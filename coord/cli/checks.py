@@ -31,6 +31,7 @@ from coord._consensus.storage.directory import DamagedIdentity, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.wire import version
 from coord._member.conflict_file import read_conflict
+from coord._platform.access import service_user
 from coord._platform.sockets import bind_exclusively
 from coord._platform.users import current_user, other_owner
 from coord._version import __version__
@@ -44,7 +45,6 @@ from coord.cli.measure import (
     file_system_of,
     has_loaded,
     listens,
-    service_user,
     sync_times,
     unusable_files,
 )

@@ -9,8 +9,6 @@ import contextlib
 import errno
 import os
 import re
-import stat
-import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +20,7 @@ from coord._backends.control.client import ControlClient
 from coord._consensus.security.keys import Keys
 from coord._consensus.storage.directory import IDENTITY, IGNORED, LOCK, is_locked
 from coord._consensus.storage.files import OsFiles
+from coord._platform.access import member_may_use
 from coord._platform.clock import clock
 from coord._platform.dns import Lookup
 from coord.client import Client
@@ -207,14 +206,6 @@ def holder_of(directory: str) -> int | None:
     return pid if any(os.path.samestat(place, found) for found in _open_files(pid)) else None
 
 
-def service_user(directory: str) -> int:
-    """Return the id of the user that runs the member. A Kubernetes volume belongs to root, but its files do not."""
-    owner = os.stat(directory).st_uid
-    with contextlib.suppress(OSError):
-        return owner or os.stat(f"{directory}/{LOCK}").st_uid
-    return owner
-
-
 def unusable_files(directory: str) -> list[str]:
     """Return the names in a data directory for which the member lacks permission. Raises OSError."""
     names = []
@@ -223,30 +214,9 @@ def unusable_files(directory: str) -> list[str]:
         is_written = name in (os.curdir, LOCK) or name.endswith(".lock")
         mode = os.R_OK | os.W_OK if is_written else os.R_OK
         with contextlib.suppress(FileNotFoundError):  # a running member deletes files
-            if not _member_may_use(directory, name, mode) and os.path.exists(f"{directory}/{name}"):
+            if not member_may_use(directory, name, mode) and os.path.exists(f"{directory}/{name}"):
                 names.append(name)
     return names
-
-
-def _member_may_use(directory: str, name: str, mode: int) -> bool:
-    path = f"{directory}/{name}"
-    found = os.stat(path)
-    if stat.S_ISDIR(found.st_mode):
-        mode |= os.X_OK
-    # Root may use every file, so `access` proves nothing about the service's user.
-    if sys.platform != "win32" and os.geteuid() == 0 and (user := service_user(directory)):
-        import pwd
-
-        try:
-            account = pwd.getpwuid(user)
-            groups = os.getgrouplist(account.pw_name, account.pw_gid)
-        except KeyError:  # a container's user
-            groups = []
-        # Kubernetes adds the volume's group to the process, without listing it in /etc/group.
-        groups.append(os.stat(directory).st_gid)
-        shift = 6 if found.st_uid == user else 3 if found.st_gid in groups else 0
-        return (found.st_mode >> shift) & mode == mode
-    return os.access(path, mode)
 
 
 def descriptors_in_use(pid: int) -> int:

@@ -425,8 +425,8 @@ class Host:
                 return
         _log.warning(
             "coord's metrics are missing from PROMETHEUS_MULTIPROC_DIR=%s, because process %s runs the member for "
-            "data_dir %s and does not write them there. Start every process that uses data_dir with the same "
-            "PROMETHEUS_MULTIPROC_DIR, and without registry=None.",
+            "data_dir %s and does not write them there. Check that every process that uses data_dir has the same "
+            "PROMETHEUS_MULTIPROC_DIR before it imports prometheus_client, and does not pass registry=None.",
             multiprocess_files.directory(),
             _holder(self._path),
             self._path,

@@ -27,7 +27,7 @@ from coord._backends.member_config import ALONE, TWO_HOSTS_REMEDY, TWO_HOSTS_RIS
 from coord._consensus.machine.quotas import JOB_QUOTA_FACTOR
 from coord._consensus.raft.quorum import majority
 from coord._consensus.security.keys import Keys, check_keys
-from coord._consensus.storage.directory import DamagedIdentity, read_identity
+from coord._consensus.storage.directory import IDENTITY, LOCK, DamagedIdentity, read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.wire import version
 from coord._member.conflict_file import read_conflict
@@ -164,8 +164,9 @@ def check_directory(setup: MemberSetup) -> Finding:
             f"Run this command as user {owner}. Change the directory's owner only if the member runs as another user.",
         )
     try:
-        if names := unusable_files(path):
-            return _wrong_permissions(path, names)
+        unusable = unusable_files(path)
+        if any(map(_is_needed_to_start, unusable)):
+            return _wrong_permissions(path, unusable, ERROR)
         identity = read_identity(OsFiles(), path)
     except OSError as error:
         return _unreadable_directory(path, error)
@@ -193,6 +194,8 @@ def check_directory(setup: MemberSetup) -> Finding:
             "A member refuses to start with another member's data.",
             "Give each member its own directory, or correct --name and --group.",
         )
+    if unusable:  # they may be an operator's files, such as a backup
+        return _wrong_permissions(path, unusable, WARNING)
     return Finding("directory", PASSED, whose + (f", run by process {setup.pid}" if setup.pid else ""), why)
 
 
@@ -204,15 +207,19 @@ def _unreadable_directory(path: str, error: OSError) -> Finding:
     return Finding("directory", ERROR, found, "The data may be intact.", fix)
 
 
-def _wrong_permissions(path: str, names: Sequence[str]) -> Finding:
+def _is_needed_to_start(name: str) -> bool:
+    return name in (os.curdir, IDENTITY, LOCK) or name.startswith(("wal-", "snap-")) or name.endswith(".lock")
+
+
+def _wrong_permissions(path: str, names: Sequence[str], mark: str) -> Finding:
     user = service_user(path)
     listed = ", ".join(map(repr, names[:_FILES_SHOWN])) + (", ..." if len(names) > _FILES_SHOWN else "")
     quoted = shlex.quote(path)
     return Finding(
         "directory",
-        ERROR,
+        mark,
         f"user {user} lacks permission to use these files in {path}: {listed}",
-        "A member cannot start without access to its files. The data may be intact.",
+        "A member cannot start without access to its own files. The data may be intact.",
         f"If the member runs as user {user}, run as root: chown -R {user} {quoted} && chmod -R u+rwX {quoted}",
     )
 

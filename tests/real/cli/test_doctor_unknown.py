@@ -102,6 +102,8 @@ def test_root_reports_files_that_the_service_cannot_use(stopped, owner):
     stopped.chmod(0o770)
     (stopped / "lost+found").mkdir(0o700)
     assert checks.check_directory(MemberSetup(str(stopped))).mark == PASSED
+    (stopped / "backup.snap").touch(0o600)
+    assert checks.check_directory(MemberSetup(str(stopped))).mark == WARNING
     segment = next(stopped.glob("wal-*"))
     os.chown(segment, 0, 0)
     finding = checks.check_directory(MemberSetup(str(stopped)))

@@ -214,7 +214,8 @@ def signature(prefix: str, function: Function, *, bound: bool, returns: bool = T
 
     def show(argument: ast.arg, default: ast.expr | None = None) -> str:
         annotation = f": {ast.unparse(argument.annotation)}" if argument.annotation else ""
-        return argument.arg + annotation + (f" = {ast.unparse(default)}" if default else "")
+        shown = f" = {ast.unparse(default)}" if default else ""
+        return argument.arg + annotation + shown.replace("misuse.NO_TIMEOUT", "-1")  # which it equals
 
     arguments = function.args
     positional = arguments.posonlyargs + arguments.args

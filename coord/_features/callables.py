@@ -18,6 +18,7 @@ from inspect import Parameter, Signature, isawaitable, signature, unwrap
 from types import MethodType
 from typing import Any
 
+from coord._features import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
@@ -49,6 +50,8 @@ class Decorated:
         self.label = name_of(self._fn)
         self.is_async = is_async(self._fn)
         declared = signature_of(self._fn)
+        (misuse.record_registered if decorator == "schedule" else misuse.record_guarded)(self._fn)
+        self._wraps_generator = misuse.wraps_generator(self._fn)
         self._injected = _injection_points(declared, injected, self.label)
         self._shown = Signature([one for one in declared.parameters.values() if one.name not in self._injected])
         # Another decorator may supply or consume arguments, and still show the signature of the function that it wraps.
@@ -129,7 +132,7 @@ class Decorated:
         return wrapper if self._method_type is None else self._method_type(wrapper)
 
     def invoke(self, arguments: Sequence[Any], keywords: Mapping[str, Any], values: Mapping[str, Any]) -> Any:
-        """Call the function in the same way as `call`, but do not check its result."""
+        """Call the function in the same way as `call`, but do not reject any result."""
         positional, named = list(arguments), dict(keywords)
         for name, position in self._injected.items():
             if position is not None and position < len(positional):
@@ -137,7 +140,10 @@ class Decorated:
                 named.pop(name, None)
             else:
                 named[name] = values[name]
-        return self._fn(*positional, **named)
+        result = self._fn(*positional, **named)
+        if self._wraps_generator:
+            misuse.check_generator_result(result, self.label)
+        return result
 
     def _is_method(self) -> bool:
         """Return whether the function is defined in a class body and has `self` or `cls` as its first parameter."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from coord._durations import in_seconds
+from coord._features import misuse
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -28,6 +29,8 @@ def check_name(name: object, kind: str, max_bytes: int) -> str:
         raise ConfigurationError(
             f"The {kind} name has {length} bytes in UTF-8, but it must have 1 to {max_bytes} bytes."
         )
+    if " at 0x" in name:
+        misuse.check_address(name, f"{kind} name")
     return name
 
 

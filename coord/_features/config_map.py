@@ -18,15 +18,14 @@ from coord._consensus.machine.config_store import STRIDE, ConfigStore
 from coord._consensus.machine.replies import OK
 from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._durations import in_seconds
+from coord._features import guesses, misuse
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.config_writes import (
     Entry,
-    check_prefix,
     check_revision,
     delete_arguments,
     entry_of,
     outcome,
-    prefix_arguments,
     put_arguments,
     renew_arguments,
 )
@@ -35,9 +34,10 @@ from coord._features.locks.hold import Hold, requirement
 from coord._features.locks.lock import Lock, abandon
 from coord._features.signatures import Updated
 from coord._features.watching import watch_keys
-from coord._platform.callbacks import check_result, check_sync
+from coord._platform.callbacks import check_sync
 from coord._platform.gil import yield_gil
 from coord._platform.logs import blocking_logger
+from coord._platform.strings import plain
 from coord._records.names import update_lock
 from coord.errors import (
     Conflict,
@@ -198,6 +198,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self.put(key, value)
 
     def __delitem__(self, key: str) -> None:
+        misuse.check_deletion(key)
         if not self.delete(key):
             raise KeyError(key)
 
@@ -258,6 +259,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """
         self._write(commands.renew_key, renew_arguments(key, ttl, revision), timeout)
 
+    @guesses.usage("config.update(key, lambda old: new)")
     def update(  # type: ignore[override]
         self, key: str, fn: Callable[[Any], Updated], *, default: Any = None, timeout: float | timedelta | None = None
     ) -> Updated:
@@ -265,7 +267,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
         `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
         wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
-        timeout expires.
+        timeout expires. A `default` that is a plain list or dict is copied for each call. The key loses its TTL.
         """
         commands.check_key(key)
         check_sync(fn, "update")
@@ -289,7 +291,7 @@ class ConfigMap(MutableMapping[str, Any]):
             update_lock = self._acquire_update_lock(queue, deadline)
         entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
         while True:
-            value = check_result(fn(default if entry is None else entry.value), "update")
+            value = misuse.call_update(fn, misuse.copied_default(default) if entry is None else entry.value, key)
             revision = ABSENT if entry is None else entry.revision
             left = deadline - loop.clock()
             if left <= 0:
@@ -298,6 +300,8 @@ class ConfigMap(MutableMapping[str, Any]):
                 )
             try:
                 self.compare_and_set(key, value, revision=revision, timeout=left)
+                if entry is not None and entry.expires is not None:
+                    misuse.warn_about_permanent_key(key)
                 return value
             except Conflict:
                 # A plain read sees the conflicting write, because it is never older than the last response.
@@ -322,6 +326,7 @@ class ConfigMap(MutableMapping[str, Any]):
         """
         if len(default) > 1:
             raise TypeError(f"pop expected at most 2 arguments, got {1 + len(default)}")
+        misuse.check_deletion(key)
         while (entry := self.entry(key) or self.entry(key, linearizable=True)) is not None:
             try:
                 self.delete(key, revision=entry.revision)
@@ -352,9 +357,9 @@ class ConfigMap(MutableMapping[str, Any]):
     def clear(self) -> None:
         """Raise TypeError. Clearing the map is not allowed, because it would delete the config of every process.
 
-        Delete keys individually instead.
+        Use `delete_prefix` for your own keys instead.
         """
-        raise TypeError("clear() would delete the whole group's config. Delete keys one by one, or in a transaction.")
+        raise TypeError("clear() would delete the whole group's config. Use delete_prefix() for your own keys.")
 
     # -- writing, without waiting
 
@@ -372,6 +377,7 @@ class ConfigMap(MutableMapping[str, Any]):
         Blocks only while too many writes are in flight. If a two-phase commit has locked the key, the future raises
         Unavailable instead of waiting, because later writes would otherwise overtake this one.
         """
+        misuse.record_write(key)
         return self._caller.propose_async(
             commands.put, prepare_put(self._caller, key, value, ephemeral, ttl), timeout, self._revision_in
         )
@@ -388,12 +394,14 @@ class ConfigMap(MutableMapping[str, Any]):
     ) -> Future[int]:
         """Start a `compare_and_set`, and return a future that resolves to the new revision."""
         arguments = (*prepare_put(self._caller, key, value, ephemeral, ttl), check_revision(revision))
+        misuse.record_write(key)
         return self._caller.propose_async(commands.put, arguments, timeout, self._revision_in)
 
     def delete_async(
         self, key: str, *, revision: int | None = None, timeout: float | timedelta | None = None
     ) -> Future[bool]:
         """Start a `delete`, and return a future that resolves to True if the key existed."""
+        misuse.record_write(key)
         return self._caller.propose_async(commands.delete, delete_arguments(key, revision), timeout, self._existed)
 
     # -- watching
@@ -487,6 +495,7 @@ class ConfigMap(MutableMapping[str, Any]):
         self, maker: Callable[..., bytes], arguments: tuple[Any, ...], timeout: float | timedelta | None
     ) -> tuple[int, int, int]:
         """Send a write, and return (OK, revision, keys changed)."""
+        misuse.record_write(arguments[0])
         reply: tuple[int, int, int] = self._caller.write(maker, arguments, timeout)
         return reply if reply[0] == OK else outcome(reply, self._caller.view.config)
 
@@ -495,6 +504,23 @@ class ConfigMap(MutableMapping[str, Any]):
 
     def _existed(self, reply: Any) -> bool:
         return bool(outcome(reply, self._caller.view.config)[2])
+
+
+def check_prefix(prefix: str | None) -> str:
+    """Return the prefix of a range read as a plain string. None means all keys."""
+    if prefix is not None and not isinstance(prefix, str):
+        raise TypeError(f"A key prefix must be a str, not {type(prefix).__name__}.")
+    if prefix and "*" in prefix:
+        misuse.check_glob(plain(prefix))
+    return plain(prefix or "")
+
+
+def prefix_arguments(prefix: str) -> tuple[str]:
+    if prefix == "":
+        raise ValueError("an empty prefix would delete the whole group's config. Pass the prefix of your own keys.")
+    commands.check_key(prefix)
+    misuse.check_glob(prefix)
+    return (prefix,)
 
 
 def prepare_put(
@@ -524,6 +550,7 @@ class Transaction:
         #: The revision of the changes, or None before the commit.
         self.revision: int | None = None
         self._done = False
+        self._direct_writes = misuse.DirectWrites()
 
     def require_revision(self, key: str, revision: int) -> None:
         """Require that `key` is at `revision`. Pass `coord.ABSENT` to require that the key does not exist."""
@@ -547,6 +574,7 @@ class Transaction:
     def require_empty(self, prefix: str) -> None:
         """Require that no key begins with `prefix`."""
         commands.check_key(prefix)
+        misuse.check_glob(prefix)
         self._require(commands.compare_empty(prefix))
 
     def require(self, hold: Hold) -> None:
@@ -577,11 +605,13 @@ class Transaction:
         return self.revision
 
     def __enter__(self) -> Transaction:
+        self._direct_writes.start()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        end_block(self, kind)
         if kind is None and not self._done:
             self.commit()
 
@@ -604,6 +634,11 @@ class Transaction:
     def _check_open(self) -> None:
         if self._done:
             raise RuntimeError("this transaction has been committed or rolled back. Start a new one.")
+
+
+def end_block(transaction: Transaction, raised: type[BaseException] | None) -> None:
+    """Undo `__enter__`, without committing."""
+    transaction._direct_writes.end(is_empty=raised is None and not transaction._operations)
 
 
 def changes_of(transaction: Transaction) -> tuple[Any, ...]:

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from coord._durations import in_seconds
-from coord._features import guesses
+from coord._features import guesses, misuse
 from coord._features import register as registers
 from coord._features.backend import Backend
 from coord._features.calls.caller import Caller
@@ -805,6 +805,8 @@ def wait_for_stop(caller: Caller, wait: closing.StopWaiter, timeout: float | tim
         return False
     loop = caller.running_loop()
     seconds = timeout_seconds(timeout, caller.default_timeout)
+    if seconds and loop.has_threads:
+        misuse.check_blocking_wait("wait()", caller.name, "Use `await here.wait()` with coord.aio.")
     if not wait(loop, None if seconds == float("inf") else seconds):
         return False
     with suppress(ClosedError):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import wraps
-from inspect import signature
+from functools import update_wrapper, wraps
+from inspect import isfunction, signature
 from typing import Any, NoReturn, TypeVar, cast
+
+from coord._features import misuse
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type)
@@ -49,13 +51,13 @@ def package_hint(name: str, coordinator: type) -> str:
 
 
 def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
-    """Decorate a method that is used as a decorator, so that it shows `example` if its arguments do not fit."""
+    """Make a method show `example` if its arguments do not fit, and check the use of a decorator that it returns."""
 
     def decorate(method: F) -> F:
         @wraps(method)
         def call(self: object, /, *arguments: Any, **keywords: Any) -> Any:
             try:
-                return method(self, *arguments, **keywords)
+                result = method(self, *arguments, **keywords)
             except TypeError as error:
                 try:
                     signature(method).bind(self, *arguments, **keywords)
@@ -65,6 +67,9 @@ def usage(example: str, *, takes_function: bool = False) -> Callable[[F], F]:
                     if not arguments or callable(arguments[0]) == takes_function:
                         raise
                 raise TypeError(f"{str(error).rstrip('.')}. Use it as in `{example}`.") from None
+            if takes_function or not isfunction(result):
+                return result
+            return _Decorator(result, method.__name__, arguments[0] if arguments else keywords.get("name"))
 
         return cast(F, call)
 
@@ -97,6 +102,27 @@ class _Missing:
 
     def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
         raise _UnsupportedError(self._message)
+
+
+class _Decorator:
+    """The result of a call such as `locked(name)`, which is easily mistaken for a lock or a check."""
+
+    __enter__ = __exit__ = __aenter__ = __aexit__ = _Missing(
+        "This call returns a decorator, not a context manager. Use `with here.lock(name):`, or decorate a function."
+    )
+
+    def __init__(self, decorate: Callable[..., Any], method: str, name: object) -> None:
+        update_wrapper(self, decorate)
+        self._decorate = decorate
+        self._method = method
+        self._name = name
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        return self._decorate(*arguments, **keywords)
+
+    def __bool__(self) -> bool:
+        misuse.warn_about_truth(self._method, self._name)
+        return True
 
 
 def only_async_with(cls: C) -> C:

@@ -29,11 +29,12 @@ from coord._consensus.paxos.operations import (
     SETTLE,
     UNSENT,
 )
+from coord._features import misuse
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller
 from coord._features.checks import check_name, check_ttl
 from coord._features.signatures import Updated
-from coord._platform.callbacks import check_result, check_sync
+from coord._platform.callbacks import check_sync
 from coord.errors import (
     ConfigurationError,
     Conflict,
@@ -121,8 +122,11 @@ class Register:
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
         while True:
-            found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (default, 0)
-            value = check_result(fn(found), "update")
+            found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (
+                misuse.copied_default(default),
+                0,
+            )
+            value = misuse.call_update(fn, found, self.name)
             if (left := deadline - loop.clock()) > 0:
                 with suppress(Conflict):
                     self._call(SET, _encoded(value), version, left, partial(self._updated, value))
@@ -154,6 +158,7 @@ class Register:
 def names(caller: Caller, prefix: str, decisions: bool, timeout: float | timedelta | None) -> list[str]:
     if prefix != "":
         prefix = check_name(prefix, "register", NAME_BYTES_MAX)
+        misuse.check_glob(prefix)
     timeout = caller.await_start(timeout)
     loop, key = caller.running_loop(), (DECISION if decisions else REGISTER) + prefix
     deadline, after, more = caller.deadline(loop, timeout), "", True

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from coord._client import lease as leases
 from coord._client.lease import Lease
 from coord._durations import in_seconds
+from coord._features import misuse
 from coord._features.calls.caller import Caller, HasCaller, caller_of
 from coord._features.calls.losses import report_loss, report_session_id, report_state
 from coord._platform.callbacks import check_ignored, check_sync
@@ -78,6 +79,7 @@ class Session:
         an async function.
         """
         check_sync(fn, "session.on_change")
+        misuse.record_registered(fn)
         report_loss()  # `fn` will be called on another thread if the lease runs out
 
         def watch(loop: Loop) -> None:

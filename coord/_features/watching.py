@@ -18,6 +18,7 @@ from coord._client.watches import Event, Watch, has_unread_changes
 from coord._consensus.machine import commands
 from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.values import decode_value
+from coord._features import misuse
 from coord._features.calls.caller import Caller
 from coord._features.locks.closing import wait_for_update
 from coord._platform import forks
@@ -75,6 +76,8 @@ class _WatchSource:
         _check_arguments(prefix, from_revision, timeout)
         if exact:
             commands.check_key(prefix)
+        else:
+            misuse.check_glob(prefix)
         watch = Watch(
             prefix,
             exact=exact,

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, ContextDecorator, ExitStack
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncContextDecorator,
+    ContextDecorator,
+    ExitStack,
+)
 from contextvars import copy_context
 from functools import partial
 from inspect import isasyncgenfunction, isawaitable, isgeneratorfunction, unwrap
 from types import TracebackType
 from typing import Any, TypeVar
 
+from coord._features import misuse
 from coord._features.callables import signature_of
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.locks.held_work import NotStarted
@@ -85,7 +92,12 @@ class WorkCall:
 
     def run_hook(self, hook: Callable[..., object], what: str, leadership: object, *arguments: object) -> None:
         """Call `hook(leadership, *arguments)` like `run`. `what` names the hook in error messages."""
-        validate = partial(check_ignored, what=what)
+
+        def validate(result: object) -> None:
+            if isinstance(result, ContextDecorator | AsyncContextDecorator):
+                misuse.check_generator_result(result, name_of(hook))
+            check_ignored(result, what)
+
         if isinstance(hook, AsyncHook):
             call, wait = partial(hook.function, leadership, *arguments), hook.wait
             self.run(call, validate, lambda awaitable: wait(awaitable, leadership), is_async(hook.function))

@@ -18,6 +18,8 @@ class ObservedEvent(_Base):
     """A mixin that calls `on_seen`, on the caller's thread, whenever `is_set` or `wait` returns True."""
 
     on_seen: Callable[[], None]
+    #: Called before a `wait` that will block.
+    on_block: Callable[[], None] | None = None
 
     def is_set(self) -> bool:
         if is_set := super().is_set():
@@ -25,6 +27,8 @@ class ObservedEvent(_Base):
         return is_set
 
     def wait(self, timeout: float | None = None) -> bool:
+        if self.on_block is not None and (timeout is None or timeout > 0) and not super().is_set():
+            self.on_block()
         if is_set := super().wait(timeout):
             self.on_seen()
         return is_set

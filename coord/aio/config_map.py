@@ -17,7 +17,7 @@ from coord._consensus.machine.values import Value, decode_value
 from coord._consensus.wire.client_messages import QueryResponse
 from coord._durations import in_seconds
 from coord._features import config_map as maps
-from coord._features import guesses
+from coord._features import guesses, misuse
 from coord._features.calls import config_writes as writes
 from coord._features.calls import steps
 from coord._features.calls.config_writes import Entry
@@ -158,7 +158,7 @@ class ConfigMap:
 
     async def delete_prefix(self, prefix: str, *, timeout: float | timedelta | None = None) -> int:
         """Delete all keys that start with `prefix`, and return how many were deleted."""
-        return (await _write(self._bridge, commands.delete_prefix, writes.prefix_arguments(prefix), timeout))[2]
+        return (await _write(self._bridge, commands.delete_prefix, maps.prefix_arguments(prefix), timeout))[2]
 
     async def renew(
         self, key: str, ttl: float | timedelta, *, revision: int | None = None, timeout: float | timedelta | None = None
@@ -189,10 +189,12 @@ class ConfigMap:
         `fn` may be called more than once. If it is a coroutine function, it runs on the event loop. Otherwise it runs
         on a thread.
         """
+        misuse.record_write(key)
         return await self._bridge.update(partial(self.sync.update, key, default=default), fn, timeout)
 
     async def pop(self, key: str, *default: Any) -> Any:
         """Delete `key` and return its value. If it does not exist, return `default` or raise KeyError."""
+        misuse.record_write(key)
         return await self._bridge.query(self.sync.pop, key, *default)
 
     async def popitem(self) -> tuple[str, Any]:
@@ -201,6 +203,7 @@ class ConfigMap:
 
     async def setdefault(self, key: str, default: Any = None) -> Any:
         """Return the value of `key`. If it does not exist, set it to `default` first."""
+        misuse.record_write(key)
         return await self._bridge.query(self.sync.setdefault, key, default)
 
     def clear(self) -> None:
@@ -303,11 +306,13 @@ class Transaction(ConfigChanges):
         return reply[fields.OK_REVISION]
 
     async def __aenter__(self) -> Transaction:
+        self._sync.__enter__()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        maps.end_block(self._sync, kind)
         if kind is None and not self._committed:
             await self.commit()
 
@@ -316,6 +321,7 @@ async def _write(
     bridge: Bridge, maker: Maker, arguments: tuple[Any, ...], timeout: float | timedelta | None
 ) -> tuple[int, int, int]:
     """Send a write, and return (OK, revision, number of keys changed)."""
+    misuse.record_write(arguments[0])
     caller, timeout = bridge.caller, await bridge.await_start(timeout)
     loop = caller.running_loop()
     replies: list[Any] = []

@@ -15,7 +15,7 @@ from inspect import isawaitable
 from types import SimpleNamespace, TracebackType
 from typing import Any, TypeVar
 
-from coord._features import guesses
+from coord._features import guesses, misuse
 from coord._features.callables import Decorated, ignoring_arguments
 from coord._features.calls.losses import report_loss
 from coord._features.elections import election as elections
@@ -300,6 +300,7 @@ def _end(interruption: Interruption, error: BaseException | None) -> Happened:
 def _hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
     """Wrap `fn` in a synchronous hook that is never cancelled."""
     check_callable(fn, what)
+    misuse.record_registered(fn)
     bridge.callbacks.bind()
     fn = ignoring_arguments(fn)
     return AsyncHook(fn, lambda awaitable, leadership: block_on(awaitable, bridge.callbacks.event_loop, what))
@@ -308,6 +309,7 @@ def _hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
 def elected_hook(bridge: Bridge, fn: Callable[..., object], what: str) -> AsyncHook:
     """Wrap `fn` in a synchronous hook. An async `fn` is cancelled when `leadership.stopping` is set."""
     check_callable(fn, what)
+    misuse.record_registered(fn)
     bridge.callbacks.bind()
     if what != "on_assigned":  # a shard function needs its item
         fn = ignoring_arguments(fn)

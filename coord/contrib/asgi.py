@@ -23,6 +23,7 @@ from coord.aio.bridge import bind_handles, bridge_of
 from coord.contrib._asgi_lifespan import Application as Application
 from coord.contrib._asgi_lifespan import Relay, Steps
 from coord.contrib._plugin import Handle, asynchronous, restartable, serve_in_background
+from coord.contrib._routes import record_endpoints
 
 _log = Log("coord.host")
 
@@ -69,6 +70,7 @@ class Middleware:
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] == "lifespan" and self._caller not in _handled.get():
+            record_endpoints(self.app)
             token = _handled.set((*_handled.get(), self._caller))
             try:
                 await Relay(self._steps(scope), receive, send).run(self.app, scope)
@@ -90,6 +92,7 @@ class Middleware:
 
     def _serve_without_lifespan(self) -> None:
         caller = self._caller
+        record_endpoints(self.app)
         has_own_start = caller.serving.evidence is Evidence.STARTED
         bind_handles(caller)
         serve_in_background(caller, Evidence.REQUESTS)
@@ -173,6 +176,7 @@ def lifespan(here: Handle, own: Lifespan | None = None) -> Lifespan:
             async with inner(app) as state:
                 yield state
             return
+        record_endpoints(app)
         steps = Steps(handle, serves=_serves_even_in_tests(caller))
         try:
             await steps.prepare()

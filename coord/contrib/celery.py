@@ -26,6 +26,7 @@ from celery.utils.log import get_logger
 
 import coord.aio
 from coord._consensus.machine.commands import KEY_BYTES_MAX
+from coord._features import misuse
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import Coordinator
 from coord._features.elections.election import Election, current_leadership
@@ -54,6 +55,8 @@ def serve(app: Any, here: Handle | str) -> None:
 
     def on_ready(sender: Any, **details: object) -> None:
         if sender.app is app:
+            for task in app.tasks.values():
+                misuse.record_registered(getattr(task, "__wrapped__", task.run))
             started.append(restartable(_imported(here)))
             caller_of(started[-1]).serving.suspend("")
             serve_in_background(caller_of(started[-1]))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from flask import Blueprint, current_app, request
 
+from coord._features import misuse
 from coord._features.calls.caller import caller_of
 from coord._platform import forks
 from coord._process import frameworks, server
@@ -52,6 +53,7 @@ class Coord:
     def init_app(self, app: Flask) -> None:
         """Register the extension. Background work runs in the context of the latest `app`. Never blocks."""
         self._app = app
+        self._has_checked_views = False
         app.extensions["coord"] = self
         self.here.wrap_work(self._app_context)
         app.run = self._serving(app.run)
@@ -73,6 +75,10 @@ class Coord:
         return serve_and_run
 
     def _on_request(self, endpoint: object, values: object) -> None:
+        if not self._has_checked_views:
+            self._has_checked_views = True
+            for view in current_app.view_functions.values():
+                misuse.record_registered(view)
         on_request(self._caller, request.environ)
 
 

@@ -19,9 +19,9 @@ from coord._backends.metric_readers import ClientReader
 from coord._backends.store_backend import Role, StoreBackend
 from coord._client.loop import Loop
 from coord._client.view import GroupView
-from coord._features.calls.config_writes import Entry, check_prefix
+from coord._features.calls.config_writes import Entry
 from coord._features.calls.status import Status
-from coord._features.config_map import ConfigMap
+from coord._features.config_map import ConfigMap, check_prefix
 from coord.errors import Unavailable, Unsupported
 from coord.health import PROBE_SECONDS, Health
 from coord.metrics.families import Sample

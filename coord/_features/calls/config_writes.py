@@ -17,7 +17,6 @@ from coord._consensus.machine.values import Value, decode_value, encode_value
 from coord._consensus.security.permissions import not_allowed
 from coord._durations import in_seconds
 from coord._features.calls.losses import report_loss
-from coord._platform.strings import plain
 from coord._records.names import ELECTION, shown_lock
 from coord.errors import (
     Conflict,
@@ -76,23 +75,9 @@ def _nanoseconds(ttl: float | timedelta) -> int:
     return max(1, int(ttl * NANOSECONDS))
 
 
-def prefix_arguments(prefix: str) -> tuple[str]:
-    if prefix == "":
-        raise ValueError("an empty prefix would delete the whole group's config. Pass the prefix of your own keys.")
-    commands.check_key(prefix)
-    return (prefix,)
-
-
 def delete_arguments(key: str, revision: int | None) -> tuple[Any, ...]:
     commands.check_key(key)
     return (key,) if revision is None else (key, check_revision(revision))
-
-
-def check_prefix(prefix: str | None) -> str:
-    """Return the prefix of a range read as a plain string. None means all keys."""
-    if prefix is not None and not isinstance(prefix, str):
-        raise TypeError(f"A key prefix must be a str, not {type(prefix).__name__}.")
-    return plain(prefix or "")
 
 
 def check_max_age(max_age: float) -> None:

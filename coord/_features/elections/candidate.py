@@ -15,6 +15,7 @@ from functools import partial
 
 from coord._client.lock_request import LockRequest
 from coord._client.loop import Loop
+from coord._features import misuse
 from coord._features.callables import ignoring_arguments
 from coord._features.calls.caller import Caller, CallerVar
 from coord._features.calls.losses import call_for, report_loss
@@ -124,6 +125,7 @@ class Candidate(Owner):
 
     def add_hook(self, kind: HookKind, function: Hook) -> None:
         campaign = self.campaign
+        misuse.record_registered(function)
         hook = ignoring_arguments(function)
         self.hooks.of_kind[kind].append(hook)
         redeclared.declare(self._caller, self.name, kind, function, partial(self._remove_hook, kind, hook))

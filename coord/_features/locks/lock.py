@@ -25,7 +25,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.wire.owner_names import shown
 from coord._durations import in_seconds
-from coord._features import guesses
+from coord._features import guesses, misuse
 from coord._features.callables import Decorated, Name
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
@@ -210,7 +210,7 @@ class Lock:
     @overload
     def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None: ...
 
-    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = -1) -> Hold | None:
+    def acquire(self, blocking: bool = True, timeout: float | timedelta | None = misuse.NO_TIMEOUT) -> Hold | None:
         """Acquire the lock. Returns None if it was not granted in time; the request is then withdrawn.
 
         timeout: the limit for the whole call in seconds, which applies even if the group hangs. -1 waits forever, and
@@ -227,6 +227,7 @@ class Lock:
         different number of permits. Can also raise QueueFull and QuotaExceeded. The request is withdrawn after any
         exception.
         """
+        timeout = misuse.check_acquire(self.name, self.timeout, blocking, timeout)
         return self._acquire(Acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from coord._consensus.machine.commands import KEY_BYTES_MAX
 from coord._consensus.wire.owner_names import shown
+from coord._features import misuse
 from coord._features.calls.caller import Caller, CallerVar, HasCaller, caller_of
 from coord._features.calls.losses import report_loss
 from coord._features.checks import check_name, check_number
@@ -87,6 +88,7 @@ class Shards:
                 f"Shard set {self.name!r} already has a function in this process. Do all the work for an item in one "
                 "function, or use another name."
             )
+        misuse.record_registered(fn)
         self._function = fn
         caller.register(self)
         caller.when_started(self._start, f"shards {self.name!r}", served=True)
@@ -164,6 +166,7 @@ def _check_layout(count: int | None, prefix: str | None) -> Layout:
         given = "neither" if prefix is None else "both"
         raise ConfigurationError(f"shards() requires exactly one of `count` and `prefix`, but got {given}.")
     prefix = check_name(prefix, "prefix", KEY_BYTES_MAX)
+    misuse.check_glob(prefix)
     if keys.KEYS.startswith(prefix) or prefix.startswith(keys.KEYS):
         raise ConfigurationError(
             f"prefix={prefix!r} overlaps {keys.KEYS!r}, where coord stores shard assignments. Use a prefix such as "

@@ -1,0 +1,248 @@
+"""Warns about plausible calls that are accepted, but do not do what their author meant.
+
+The calls keep their behaviour, because programs may rely on it. `guesses` covers the mistakes that raise an error.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from contextvars import ContextVar
+from copy import deepcopy
+from inspect import isasyncgenfunction, isgeneratorfunction, ismethod
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+from coord._platform.callbacks import check_result, name_of
+from coord._platform.green_threads import is_gevent_patched
+from coord._platform.logs import Log
+from coord._platform.modules import imported
+
+_log = Log("coord.usage")
+
+T = TypeVar("T")
+
+#: The prefix of coord's own config keys.
+_OWN_KEYS = "coord/"
+#: The kinds that this process has logged.
+_warned: dict[str, object] = {}
+
+
+def warn(kind: str, message: str, *arguments: object) -> None:
+    """Log the first mistake of its kind in this process. Unlike `warnings.warn`, this never raises."""
+    own = object()  # only one of several racing threads can store its object
+    if _warned.setdefault(kind, own) is own:
+        _log.warning(f"{message} Further mistakes of this kind are not logged.", *arguments)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Decorators. A function that is both guarded and registered runs without its guard. Either can come first.
+
+#: By id, because a callable object may be unhashable.
+_guarded: WeakValueDictionary[int, Any] = WeakValueDictionary()
+_registered: WeakValueDictionary[int, Any] = WeakValueDictionary()
+#: A mock or a proxy can have an endless chain of `__wrapped__`.
+_LAYERS_MAX = 20
+
+
+def _function_of(fn: Any) -> Any:
+    return fn.__func__ if ismethod(fn) else fn
+
+
+def _layers(fn: Any) -> list[Any]:
+    """Return `fn`, and the functions that it wraps."""
+    layers = [_function_of(fn)]
+    while len(layers) < _LAYERS_MAX and (inner := getattr(layers[-1], "__wrapped__", None)) is not None:
+        layers.append(_function_of(inner))
+    return layers
+
+
+def record_guarded(fn: object) -> None:
+    """Record that `locked`, `leader_only` or `once` has wrapped `fn`."""
+    for layer in _layers(fn):
+        _record(layer, _guarded, _registered)
+
+
+def record_registered(fn: object) -> None:
+    """Record that coord or a framework calls `fn` directly, as a hook, schedule, route or task."""
+    _record(_function_of(fn), _registered, _guarded)
+
+
+def _record(fn: Any, records: WeakValueDictionary[int, Any], others: WeakValueDictionary[int, Any]) -> None:
+    with suppress(TypeError):  # it does not support weak references
+        records[id(fn)] = fn
+    if id(fn) in others:
+        warn(
+            "order",
+            "%s() runs without its @locked, @leader_only or @once, because a route, task, schedule or hook has "
+            "registered the undecorated function. Put coord's decorator below the one that registers the function. "
+            "If you want an unprotected entry point too, register a separate function that calls this one.",
+            name_of(fn),
+        )
+
+
+def wraps_generator(fn: object) -> bool:
+    return any(isgeneratorfunction(layer) or isasyncgenfunction(layer) for layer in _layers(fn))
+
+
+def check_generator_result(result: object, function: str) -> None:
+    """Check the result of a function that wraps a generator. Some decorators run the generator to its end."""
+    if isinstance(result, AbstractContextManager | AbstractAsyncContextManager):
+        warn(
+            "context manager",
+            "%s() only returned a context manager, so coord's decorator did not cover its body. Remove that decorator, "
+            "and put `with here.lock(name):` around the `yield`, or decorate a function that has the `with` statement.",
+            function,
+        )
+
+
+def warn_about_truth(decorator: str, name: object) -> None:
+    warn(
+        "truth",
+        "%s(%r) returns a decorator, which is always true. To check a lock, call here.lock(name).locked(), or "
+        "acquire(blocking=False) to take it. To run code conditionally, decorate a function. Compare an optional "
+        "decorator with None.",
+        decorator,
+        name,
+    )
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# Locks and waits.
+
+
+class _Omitted(int):
+    """A default that can be distinguished from an equal argument."""
+
+
+#: The default timeout of `acquire`.
+NO_TIMEOUT: Any = _Omitted(-1)
+_ADDRESS = re.compile(r"<\S.* at 0x[0-9a-fA-F]+[>;]")
+
+
+def check_acquire(lock: str, handle_timeout: float | None, blocking: object, timeout: T) -> T | int:
+    """Check the arguments of `acquire`, and return its timeout."""
+    if timeout is not NO_TIMEOUT:
+        return timeout
+    if blocking and (blocking != 1 or isinstance(blocking, float)):
+        message = "acquire(%r) waits forever for lock %r, because its first parameter is `blocking`. Pass timeout=%r."
+        warn("blocking", message, blocking, lock, blocking)
+    elif blocking and handle_timeout != -1:
+        warn(
+            "handle timeout",
+            "acquire() waits forever for lock %r, because lock(timeout=...) applies only to `with`. Call "
+            "acquire(timeout=%r), which returns None on timeout, or acquire(timeout=-1) to wait forever.",
+            lock,
+            handle_timeout,
+        )
+    return -1
+
+
+def check_address(name: str, what: str) -> None:
+    if _ADDRESS.search(name):
+        warn(
+            "address",
+            "The %s %r contains an object's address, so it differs for each object and process, and excludes nothing. "
+            'Use a stable value, as in f"account/{account.id}".',
+            what,
+            name,
+        )
+
+
+def check_blocking_wait(call: str, subject: str, remedy: str) -> None:
+    """Warn if `call`, which is about to block, runs on an event loop."""
+    # Under gevent, every greenlet seems to run on the event loop.
+    if (asyncio := imported("asyncio")) is None or is_gevent_patched():
+        return
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return
+    warn("event loop", "%s of %r blocks the event loop, and so every other task. %s", call, subject, remedy)
+
+
+# ---------------------------------------------------------------------------------------------------------------------
+# The config map.
+
+
+def copied_default(default: Any) -> Any:
+    """Return the default for one attempt of an update, whose function may change it."""
+    if type(default) not in (list, dict):
+        return default
+    try:
+        return deepcopy(default)
+    except TypeError:  # an item cannot be copied, and need not be storable
+        return default.copy()
+
+
+def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
+    """Return `fn(value)`, for an update of the key or register `key`."""
+    before = repr(value) if isinstance(value, list | dict) else None
+    result = check_result(fn(value), "update")
+    if result is None and before is not None and repr(value) != before:
+        warn(
+            "in place",
+            "The update of %r stores None, because its function changed its argument in place and returned None. "
+            "Return the new value, as in `lambda items: [*items, item]`.",
+            key,
+        )
+    return result
+
+
+def warn_about_permanent_key(key: str) -> None:
+    warn(
+        "lifetime",
+        "update() has removed the ttl of the key %r, so the key no longer expires. To choose its ttl, read its "
+        "entry(), and call compare_and_set(key, value, revision=entry.revision, ttl=...).",
+        key,
+    )
+
+
+def check_glob(prefix: str) -> None:
+    if (prefix.endswith("*") or "/*" in prefix or prefix.startswith("*")) and not prefix.startswith(_OWN_KEYS):
+        message = "The prefix %r is not a pattern, so its * matches only a literal *. Pass %r, and filter if necessary."
+        warn("glob", message, prefix, prefix.partition("*")[0])
+
+
+def check_deletion(key: object) -> None:
+    if isinstance(key, str) and key.startswith(_OWN_KEYS):
+        warn(
+            "own key",
+            "The key %r is being deleted, but the keys under coord/ are coord's own records. Finished jobs may run "
+            "again. Remove your keys with delete_prefix(prefix). To delete this key deliberately, call delete(key).",
+            key,
+        )
+
+
+class DirectWrites:
+    """Notices a write that bypasses the transaction whose `with` block it is in."""
+
+    def __init__(self) -> None:
+        self.key: str | None = None
+        self._outer: DirectWrites | None = None
+
+    def start(self) -> None:
+        self._outer = _in_transaction.get()
+        _in_transaction.set(self)
+
+    def end(self, is_empty: bool) -> None:
+        if _in_transaction.get() is self:  # a generator's block may end in another context
+            _in_transaction.set(self._outer)
+        if is_empty and self.key is not None:
+            warn(
+                "direct write",
+                "The key %r was written directly inside a transaction that stayed empty, so the write was neither "
+                "atomic nor conditional. Use `with config.transaction() as change: change.put(key, value)`, or move "
+                "the write out of the block.",
+                self.key,
+            )
+
+
+_in_transaction: ContextVar[DirectWrites | None] = ContextVar("coord.in_transaction", default=None)
+
+
+def record_write(key: object) -> None:
+    """Record a write outside a transaction. A command whose first argument is not a key is ignored."""
+    if (writes := _in_transaction.get()) is not None and isinstance(key, str) and not key.startswith(_OWN_KEYS):
+        writes.key = key

@@ -1,0 +1,225 @@
+"""Each plausible mistake logs one warning, and the nearest correct program logs none."""
+
+import asyncio
+import functools
+import inspect
+from contextlib import asynccontextmanager, contextmanager
+
+import pytest
+
+import coord
+import coord.aio
+from coord._features import misuse
+from support.node_group import STEADY
+from support.waiting import until
+
+MISTAKES = {}
+
+
+def mistake(text):
+    """Register a program. With `wrong=True`, its warning must contain `text`."""
+    return lambda program: MISTAKES.setdefault(program, text) and program
+
+
+@pytest.fixture
+def here():
+    with coord.Node(registry=None, options=STEADY) as node:
+        yield node
+
+
+@pytest.fixture
+def warnings(caplog, monkeypatch):
+    monkeypatch.setattr(misuse, "_warned", {})
+    return lambda: [record.getMessage() for record in caplog.records if record.name == "coord.usage"]
+
+
+def logged(fn):
+    return functools.wraps(fn)(lambda *arguments: fn(*arguments))
+
+
+def stack(guard, register, wrong, fn=None):
+    def pay():
+        return "paid"
+
+    return guard(register(fn or pay)) if wrong else register(guard(fn or pay))
+
+
+@mistake("pay() runs without")
+def above_schedule(here, wrong):
+    stack(here.locked("x"), here.schedule("report", "0 0 29 2 *"), wrong)
+
+
+@mistake("pay() runs without")
+def above_a_hook_and_another_decorator(here, wrong):
+    stack(lambda fn: here.once("x", key="1")(logged(fn)), here.on_leader, wrong)
+
+
+@mistake("runs without")
+def above_a_shard_function(here, wrong):
+    stack(here.leader_only("x"), here.shards("mail", count=1).on_assigned, wrong, lambda shard: None)
+
+
+@mistake("pay() runs without")
+async def above_an_async_hook(here, wrong):
+    async def pay():
+        pass
+
+    stack(here.locked("x"), here.election("x").on_revoked, wrong, pay)
+
+
+@mistake("ledger() only returned a context manager")
+def above_contextmanager(here, wrong):
+    def ledger():
+        yield
+
+    def exhausted(fn):
+        return functools.wraps(fn)(lambda: list(fn()))
+
+    here.locked("x")((contextmanager if wrong else exhausted)(ledger))()
+    here.locked("x")(lambda: contextmanager(ledger)())()
+
+
+@mistake("lead() only returned a context manager")
+async def hook_above_contextmanager(here, wrong):
+    @asynccontextmanager
+    async def lead():
+        yield
+
+    ended = []
+    here.on_leader(lead if wrong else lambda: None)
+    here.on_leader(ended.append)
+    await asyncio.to_thread(until, lambda: ended)
+
+
+@mistake("locked('x') returns a decorator")
+def truth(here, wrong):
+    assert bool(here.locked("x") if wrong else here.lock("x").locked()) is wrong
+
+
+@mistake("leader_only('x') returns a decorator")
+async def async_truth(here, wrong):
+    assert here.leader_only("x") if wrong else here.leader_only("x") is not None
+
+
+@mistake("acquire(timeout=60)")
+def handle_timeout(here, wrong):
+    lock = here.lock("x", timeout=60)
+    for keywords in [{}, {}] if wrong else [{"timeout": -1}, {"timeout": 60}, {"blocking": False}]:
+        lock.acquire(**keywords).release()
+    with lock:
+        pass
+
+
+@mistake("acquire(timeout=60)")
+async def async_handle_timeout(here, wrong):
+    await here.lock("x", timeout=60 if wrong else -1).acquire()
+
+
+@mistake("Pass timeout=0.5")
+def positional_timeout(here, wrong):
+    here.lock("x").acquire(0.5 if wrong else 1)
+
+
+@mistake("object's address")
+def address_in_a_lock(here, wrong):
+    here.lock(f"account/{object()}" if wrong else "wallet at 0xab12")
+
+
+@mistake("object's address")
+def address_in_a_period_key(here, wrong):
+    here.once("x", lock_per_key=True)(list)(key=str(object() if wrong else 7))
+
+
+@mistake("stopping.wait() of 'x' blocks the event loop")
+async def blocking_wait(here, wrong):
+    async with here.lock("x") as hold:
+        hold.stopping.wait(0.001 if wrong else 0)
+        await asyncio.to_thread(hold.stopping.wait, 0.001)
+
+
+@mistake("blocks the event loop")
+async def blocking_wait_for_the_stop(here, wrong):
+    here.sync.wait(0.001 if wrong else 0)
+    await here.wait(0.001)
+
+
+@mistake("'hosts' stores None")
+def update_in_place(here, wrong):
+    here.config["hosts"] = ["a"]
+    assert here.config.update("hosts", lambda hosts: hosts.append("b") if wrong else None) is None
+
+
+@mistake("'hosts' stores None")
+async def register_update_in_place(here, wrong):
+    await here.register("hosts").update(lambda hosts: hosts.update(a=1) or (None if wrong else hosts), default={})
+
+
+@mistake("ttl of the key 'hits'")
+def update_drops_a_ttl(here, wrong):
+    here.config.put("hits", 0, ttl=600 if wrong else None)
+    here.config.update("hits", lambda hits: hits + 1)
+    assert here.config.entry("hits").expires is None
+
+
+@mistake("'a' was written directly")
+def direct_write(here, wrong):
+    with here.config.transaction():
+        here.counter("unrelated").add(1)
+    with here.config.transaction() as change:
+        here.config["a"] = 1
+        if not wrong:
+            change.put("b", 2)
+
+
+@mistake("'a' was written directly")
+async def async_direct_write(here, wrong):
+    other_task = asyncio.create_task(here.config.put("b", 1))
+    async with here.config.transaction():
+        await other_task
+        if wrong:
+            await here.config.put("a", 1)
+
+
+@mistake("coord's own records")
+def deleting_own_keys(here, wrong):
+    here.once("bill", key="may")(list)()
+    for key in list(here.config):
+        here.config.pop(key) if wrong else here.config.delete(key)
+
+
+@pytest.mark.parametrize("wrong", [True, False])
+@pytest.mark.parametrize("program", MISTAKES)
+def test_a_mistake_warns_once(here, warnings, program, wrong):
+    async def main():
+        handle = coord.aio.Coordinator(here)
+        await program(handle, wrong)
+        await handle.stop()
+
+    asyncio.run(main()) if inspect.iscoroutinefunction(program) else program(here, wrong)
+    assert [MISTAKES[program] in text for text in warnings()] == ([True] if wrong else [])
+
+
+@pytest.mark.parametrize("method", ["keys", "items", "values", "entries", "delete_prefix", "watch"])
+def test_a_pattern_as_a_prefix(here, warnings, method):
+    getattr(here.config, method)("db/")
+    here.config.watch("db/*", exact=True)
+    assert not warnings()
+    getattr(here.config, method)("db/*")
+    assert ["Pass 'db/'" in text for text in warnings()] == [True]
+
+
+@pytest.mark.parametrize("kind", ["key", "register"])
+def test_an_update_does_not_change_its_default(here, kind):
+    default = {"hosts": []}
+    update = functools.partial(here.config.update, "x") if kind == "key" else here.register("x").update
+    assert update(lambda value: value["hosts"].append("a") or value, default=default) == {"hosts": ["a"]}
+    assert default == {"hosts": []}
+
+
+def test_errors_show_the_right_spelling(here):
+    with pytest.raises(TypeError, match=r"with here\.lock\("), here.locked("x"):
+        pass
+    with pytest.raises(TypeError, match=r"config\.update\(key, "):
+        here.config.update({"a": 1})
+    with pytest.raises(TypeError, match="delete_prefix"):
+        here.config.clear()

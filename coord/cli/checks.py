@@ -208,7 +208,7 @@ def _unreadable_directory(path: str, error: OSError) -> Finding:
 
 
 def _is_needed_to_start(name: str) -> bool:
-    return name in (os.curdir, IDENTITY, LOCK) or name.startswith(("wal-", "snap-")) or name.endswith(".lock")
+    return name in (os.curdir, IDENTITY, LOCK) or name.startswith(("wal-", "snapshot-")) or name.endswith(".lock")
 
 
 def _wrong_permissions(path: str, names: Sequence[str], mark: str) -> Finding:

@@ -143,6 +143,8 @@ class Decorated:
         result = self._fn(*positional, **named)
         if self._wraps_generator:
             misuse.check_generator_result(result, self.label)
+        if result is not None and self._decorator == "locked":
+            misuse.check_locked_result(result, self.label)
         return result
 
     def _is_method(self) -> bool:

@@ -611,7 +611,7 @@ class Transaction:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        end_block(self, kind)
+        end_block(self)
         if kind is None and not self._done:
             self.commit()
 
@@ -636,9 +636,9 @@ class Transaction:
             raise RuntimeError("this transaction has been committed or rolled back. Start a new one.")
 
 
-def end_block(transaction: Transaction, raised: type[BaseException] | None) -> None:
+def end_block(transaction: Transaction) -> None:
     """Undo `__enter__`, without committing."""
-    transaction._direct_writes.end(is_empty=raised is None and not transaction._operations)
+    transaction._direct_writes.end(is_empty=not transaction._operations)
 
 
 def changes_of(transaction: Transaction) -> tuple[Any, ...]:

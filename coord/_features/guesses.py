@@ -107,9 +107,8 @@ class _Missing:
 class _Decorator:
     """The result of a call such as `locked(name)`, which is easily mistaken for a lock or a check."""
 
-    __enter__ = __exit__ = __aenter__ = __aexit__ = _Missing(
-        "This call returns a decorator, not a context manager. Use `with here.lock(name):`, or decorate a function."
-    )
+    __enter__ = __exit__ = _Missing("This call returns a decorator. For a block, use `with here.lock(name):`.")
+    __aenter__ = __aexit__ = _Missing("This call returns a decorator. For a block, use `async with here.lock(name):`.")
 
     def __init__(self, decorate: Callable[..., Any], method: str, name: object) -> None:
         update_wrapper(self, decorate)
@@ -117,8 +116,9 @@ class _Decorator:
         self._method = method
         self._name = name
 
-    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
-        return self._decorate(*arguments, **keywords)
+    @property
+    def __call__(self) -> Callable[..., Any]:
+        return self._decorate  # a method would add a frame, and the decorator's warnings would name this file
 
     def __bool__(self) -> bool:
         misuse.warn_about_truth(self._method, self._name)

@@ -6,11 +6,13 @@ The calls keep their behaviour, because programs may rely on it. `guesses` cover
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from concurrent.futures import Future
+from contextlib import AsyncContextDecorator, ContextDecorator, suppress
 from contextvars import ContextVar
 from copy import deepcopy
-from inspect import isasyncgenfunction, isgeneratorfunction, ismethod
+from inspect import isasyncgenfunction, isgenerator, isgeneratorfunction, ismethod
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -18,6 +20,7 @@ from coord._platform.callbacks import check_result, name_of
 from coord._platform.green_threads import is_gevent_patched
 from coord._platform.logs import Log
 from coord._platform.modules import imported
+from coord._platform.threads import LoopFuture
 
 _log = Log("coord.usage")
 
@@ -87,14 +90,33 @@ def wraps_generator(fn: object) -> bool:
 
 
 def check_generator_result(result: object, function: str) -> None:
-    """Check the result of a function that wraps a generator. Some decorators run the generator to its end."""
-    if isinstance(result, AbstractContextManager | AbstractAsyncContextManager):
+    """Warn if `result` comes from `contextmanager`. Other decorators may run a generator to its end."""
+    if isinstance(result, ContextDecorator | AsyncContextDecorator):
         warn(
             "context manager",
             "%s() only returned a context manager, so coord's decorator did not cover its body. Remove that decorator, "
             "and put `with here.lock(name):` around the `yield`, or decorate a function that has the `with` statement.",
             function,
         )
+
+
+def check_locked_result(result: object, function: str) -> None:
+    """Warn if the result of a `locked` function shows that its work continues after the release."""
+    # coord's own pending writes are applied before the release.
+    is_pending = isinstance(result, Future) and not isinstance(result, LoopFuture) and not result.done()
+    response = getattr(sys.modules.get("werkzeug.wrappers"), "Response", None)
+    if is_pending or (isinstance(response, type) and isinstance(result, response) and _is_generated(result)):
+        warn(
+            "deferred",
+            "%s() returned a %s whose work continues after @locked has released the lock. Take the lock in the "
+            "function or generator that does the work. If that work needs no lock, use `with here.lock(name):` here.",
+            function,
+            type(result).__name__,
+        )
+
+
+def _is_generated(response: Any) -> bool:
+    return isgenerator(response.response)
 
 
 def warn_about_truth(decorator: str, name: object) -> None:
@@ -172,7 +194,7 @@ def copied_default(default: Any) -> Any:
         return default
     try:
         return deepcopy(default)
-    except TypeError:  # an item cannot be copied, and need not be storable
+    except (TypeError, RuntimeError):  # an item cannot be copied, and need not be storable
         return default.copy()
 
 
@@ -180,12 +202,14 @@ def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
     """Return `fn(value)`, for an update of the key or register `key`."""
     before = repr(value) if isinstance(value, list | dict) else None
     result = check_result(fn(value), "update")
-    if result is None and before is not None and repr(value) != before:
+    is_same_kind = isinstance(result, dict if isinstance(value, dict) else list | tuple)
+    if not is_same_kind and before is not None and repr(value) != before:
         warn(
             "in place",
-            "The update of %r stores None, because its function changed its argument in place and returned None. "
-            "Return the new value, as in `lambda items: [*items, item]`.",
+            "The update of %r stores %s, because its function changed its argument in place and returned something "
+            "else. Return the new value without changing the old one, as in `lambda items: [*items, item]`.",
             key,
+            None if result is None else f"a value of type {type(result).__name__}",
         )
     return result
 
@@ -201,8 +225,9 @@ def warn_about_permanent_key(key: str) -> None:
 
 def check_glob(prefix: str) -> None:
     if (prefix.endswith("*") or "/*" in prefix or prefix.startswith("*")) and not prefix.startswith(_OWN_KEYS):
-        message = "The prefix %r is not a pattern, so its * matches only a literal *. Pass %r, and filter if necessary."
-        warn("glob", message, prefix, prefix.partition("*")[0])
+        message = "The prefix %r is not a pattern, so its * matches only a literal *. Pass %s, and filter if necessary."
+        start = prefix.partition("*")[0]
+        warn("glob", message, prefix, repr(start) if start else "the common start of your keys")
 
 
 def check_deletion(key: object) -> None:

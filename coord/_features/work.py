@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
-    AsyncContextDecorator,
     ContextDecorator,
     ExitStack,
 )
@@ -94,8 +93,7 @@ class WorkCall:
         """Call `hook(leadership, *arguments)` like `run`. `what` names the hook in error messages."""
 
         def validate(result: object) -> None:
-            if isinstance(result, ContextDecorator | AsyncContextDecorator):
-                misuse.check_generator_result(result, name_of(hook))
+            misuse.check_generator_result(result, name_of(hook))
             check_ignored(result, what)
 
         if isinstance(hook, AsyncHook):

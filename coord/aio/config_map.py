@@ -312,7 +312,7 @@ class Transaction(ConfigChanges):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        maps.end_block(self._sync, kind)
+        maps.end_block(self._sync)
         if kind is None and not self._committed:
             await self.commit()
 

@@ -3,7 +3,8 @@
 import asyncio
 import functools
 import inspect
-from contextlib import asynccontextmanager, contextmanager
+from concurrent.futures import Future
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 import pytest
 
@@ -180,6 +181,29 @@ async def async_direct_write(here, wrong):
             await here.config.put("a", 1)
 
 
+@mistake("'a' was written directly")
+def direct_write_before_an_exception(here, wrong):
+    with suppress(ZeroDivisionError), here.config.transaction() as change:
+        (here.config if wrong else change).put("a", 1)
+        raise ZeroDivisionError
+
+
+@mistake("stores a value of type int")
+def update_returns_an_item(here, wrong):
+    here.config.update("queue", lambda items: items.pop() if wrong else items.pop() and items, default=[1, 2])
+
+
+@mistake("returned a Future")
+def work_continues_after_the_call(here, wrong):
+    here.locked("x")(lambda: Future() if wrong else here.config.put_async("a", 1))()
+
+
+@mistake("returned a Response")
+def streamed_response(here, wrong):
+    flask = pytest.importorskip("flask")
+    here.locked("x")(lambda: flask.Response((row for row in "ab") if wrong else "ab"))()
+
+
 @mistake("coord's own records")
 def deleting_own_keys(here, wrong):
     here.once("bill", key="may")(list)()
@@ -214,6 +238,12 @@ def test_an_update_does_not_change_its_default(here, kind):
     update = functools.partial(here.config.update, "x") if kind == "key" else here.register("x").update
     assert update(lambda value: value["hosts"].append("a") or value, default=default) == {"hosts": ["a"]}
     assert default == {"hosts": []}
+
+
+def test_a_decorators_own_warning_names_the_applications_file(here):
+    with pytest.warns(UserWarning, match="user") as caught:
+        here.locked("users/{user}")(lambda user: None)
+    assert caught[0].filename == __file__
 
 
 def test_errors_show_the_right_spelling(here):

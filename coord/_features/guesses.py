@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import update_wrapper, wraps
 from inspect import isfunction, signature
@@ -104,11 +105,20 @@ class _Missing:
         raise _UnsupportedError(self._message)
 
 
+_NOT_A_BLOCK = _Missing("This call returns a decorator. For a block, use `with here.lock(name):`.")
+_NOT_AN_ASYNC_BLOCK = _Missing("This call returns a decorator. For a block, use `async with here.lock(name):`.")
+
+
 class _Decorator:
     """The result of a call such as `locked(name)`, which is easily mistaken for a lock or a check."""
 
-    __enter__ = __exit__ = _Missing("This call returns a decorator. For a block, use `with here.lock(name):`.")
-    __aenter__ = __aexit__ = _Missing("This call returns a decorator. For a block, use `async with here.lock(name):`.")
+    # Only the method that Python looks up first is defined. With both, this would count as a context manager.
+    if sys.version_info >= (3, 14):
+        __exit__ = _NOT_A_BLOCK
+        __aexit__ = _NOT_AN_ASYNC_BLOCK
+    else:
+        __enter__ = _NOT_A_BLOCK
+        __aenter__ = _NOT_AN_ASYNC_BLOCK
 
     def __init__(self, decorate: Callable[..., Any], method: str, name: object) -> None:
         update_wrapper(self, decorate)

@@ -203,6 +203,7 @@ class Publisher:
             "gauges": sample.gauges,
             "member": self._member,
             "has_port": self._has_port,
+            "pid": self._pid,
             "session": reading.session,
             "sessions": reading.sessions,
         }
@@ -259,8 +260,12 @@ class SharedSource:
         now = clock()
         total = Sample({}, {("coord_up",): 0})
         members = [one for one in contents if one.get("member") and one["gauges"] and now - one["at"] < _STALE_SECONDS]
+        # A paused member cannot report that the session of the worker in its own process has expired.
+        paused = {one.get("pid") for one in contents if one.get("member") and one["gauges"] and one not in members}
         for content in contents:
             total.add_counters(content.get("counters", {}))
+            if "pid" in content and content["pid"] in paused and now - content["at"] >= _STALE_SECONDS:
+                continue
             if content in members or not (content.get("member") or any(_has_expired(content, one) for one in members)):
                 for key, value in content.get("gauges", {}).items():
                     total.merge_gauge(key, value)

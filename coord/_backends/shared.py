@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Literal
 
@@ -32,6 +33,7 @@ from coord._platform.platforms import HAS_HELPER_PROCESSES, require_posix
 from coord._process import shutdown
 from coord.errors import ConfigurationError, CoordError
 from coord.health import Health, WorkerHealth
+from coord.metrics import multiprocess_files
 from coord.metrics.export import expose, parse_metrics_address
 from coord.metrics.shared import Publisher, SharedSource
 from coord.options import for_member
@@ -203,6 +205,8 @@ class SharedBackend(ClientBackend):
             return
         reader = WorkerReader(self._caller, loop)
         loop.periodic_tasks.append(reader.notice_changes)
+        if multiprocess_files.is_configured():
+            loop.periodic_tasks.append(lambda: _expire_gauges(loop))
         self._publisher = Publisher(self._data_dir, reader, member=False)
         if self._unexpose is None:  # otherwise this is a forked child, and its parent has registered them
             source = SharedSource(self._caller.group, self._member_name, self._data_dir)
@@ -229,3 +233,15 @@ class SharedBackend(ClientBackend):
         connection.selector = selector(self._attach, rng, self._host)
         self._host.sole_group = lambda: connection.identity.group_number if len(connection.members) == 1 else 0
         return remote
+
+
+def _expire_gauges(loop: Loop) -> None:
+    """Remove stale multiprocess gauges during an outage. The member normally does that, but it may be paused."""
+
+    def remove() -> Callable[[], None]:
+        with suppress(OSError, KeyError):  # the application may have removed the directory or the variable
+            multiprocess_files.remove_expired()
+        return lambda: None
+
+    if loop.clock() >= loop.engine.lease.valid_until:
+        loop.background(remove)

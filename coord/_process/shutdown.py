@@ -302,8 +302,9 @@ def _stop_after_children() -> None:
 def _stop_all(**signal_arguments: object) -> None:
     if not _running():
         return
+    deadline = clock() + grace_seconds()
     started = _finish_all()
-    _end_blocks_by(clock() + grace_seconds())
+    _end_blocks_by(deadline)
     now = clock()
     # An unresponsive group must not use up the time that an elastic member needs to leave.
     seconds = _EXIT_SECONDS / 2 if _leaving.all() else _EXIT_SECONDS

@@ -172,6 +172,7 @@ class _Executor:
     """Runs tasks in order on one thread, as a `Dispatcher` does."""
 
     closed = False
+    running = None
 
     def __init__(self, process):
         self._process, self._tasks = process, deque()

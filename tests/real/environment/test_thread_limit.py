@@ -35,9 +35,9 @@ def test_an_item_without_a_thread_has_no_owner_and_is_retried(thread, caplog):
             shards.on_assigned(lambda shard: ran.set())
             until(lambda: "cannot start a thread for an item of shard set 'mail'" in caplog.text)
             until(lambda: shards.owners() == {0: None})
-        candidate = WORKERS.get(caller)[0]._candidates[0]
-        until(lambda: candidate._backing_off)
-        caller.loop.post(candidate._end_backoff)  # instead of waiting for session_ttl
+        campaign = WORKERS.get(caller)[0]._candidates[0].campaign
+        until(lambda: campaign._is_backing_off)
+        caller.loop.post(lambda: campaign.run_locked(campaign._end_backoff))  # instead of waiting for session_ttl
         assert ran.wait(MAX_WAIT)
 
 

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -129,7 +130,11 @@ class Witness:
             now=clock(),
             options=coord.Options(),
             core=SimpleNamespace(leader="b", others=["a"], membership=SimpleNamespace(has=lambda *member: True)),
-            machine=SimpleNamespace(session_of=lambda owner: self.sessions.get(owner, 0), protocol=2),
+            machine=SimpleNamespace(
+                session_of=lambda owner: self.sessions.get(owner, 0),
+                sessions=defaultdict(lambda: SimpleNamespace(requests={})),
+                protocol=2,
+            ),
             outbox=SimpleNamespace(add=self.proposed.append),
         )
         deaths: Any = SimpleNamespace(

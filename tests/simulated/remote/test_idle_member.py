@@ -5,6 +5,7 @@ from unittest import mock
 import pytest
 
 from coord import Options
+from coord._client.lock_request import LockRequest
 from coord._client.remote.subscriptions import BEGINNING
 from coord._member.clients import dead_owners
 from remote import simulation
@@ -64,6 +65,9 @@ def test_a_dead_worker_does_not_keep_the_member_awake(host):
 
 
 def test_a_death_is_logged_once_while_its_session_cannot_be_closed(host, monkeypatch):
+    host.client.remote.requests.acquire(LockRequest("held", notify=mock.Mock(), lost=mock.Mock()))
+    host.client.schedule_iteration()
+    host.run(1)
     log = mock.Mock()
     proposals = []
     monkeypatch.setattr(dead_owners, "_log", log)

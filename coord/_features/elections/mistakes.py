@@ -16,7 +16,7 @@ _log = Log("coord.locks")
 
 #: Seconds of serving after which a hook whose candidate has never campaigned is reported.
 _UNUSED_SECONDS = 10.0
-#: A skipped call asks whether anybody leads at most this often, and waits this long for the answer.
+#: A skipped call checks for a leader at most this often, and waits this long for the answer.
 _QUERY_INTERVAL_SECONDS = 60.0
 _QUERY_SECONDS = 1.0
 #: An application can create any number of handles and names, so only this many are remembered.
@@ -100,7 +100,7 @@ def check_elected_hooks(find_caller: Callable[[], Caller | None]) -> None:
 
 
 def check_call_before_serving(caller: Caller, election: str) -> None:
-    """Report a `leader_only` call that was skipped before serving has started, if nobody leads. Rarely blocks."""
+    """Report a `leader_only` call that was skipped before serving has started, if there is no leader. May block."""
     mistakes = _MISTAKES.get(caller)
     now = caller.running_loop().clock()
     if now < mistakes.next_query_at or (election, "leader_only") in mistakes.warned:

@@ -136,8 +136,8 @@ class EngineBase(ABC):
         """Answer the proposals whose deadline has passed."""
         for proposal in self.numbering.unanswered():
             if self.now >= proposal.expires_at:
-                answer = WITHDRAWN if proposal.give_up() else EXPIRED
-                self.numbering.give_up(proposal.sequence)
+                answer = WITHDRAWN if proposal.withdraw() else EXPIRED
+                self.numbering.end_unanswered(proposal.sequence)
                 self._answers.append((proposal.done, answer))
 
     def _answer_and_send(self, send: Callable[[], None]) -> None:

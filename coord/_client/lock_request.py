@@ -184,11 +184,11 @@ class LockRequest:
     def is_promised(self, now: float) -> bool:
         return any(now < until for until in self.promises.copy())
 
-    def give_up(self) -> bool:
-        """Stop waiting for the lock. Any thread may call this.
+    def take_claim(self) -> bool:
+        """Take `claim`, and return False if it was already taken. Any thread may call this.
 
-        Return True if `notify` will not be called, in which case the caller must call `LockRequests.abandon`.
-        Return False if `notify` has been or is being called, in which case every field is set.
+        A caller that gets the claim is never notified, and must call `LockRequests.abandon`. Otherwise, `notify` has
+        been or is being called, and every field is set.
         """
         try:
             self.claim.pop()

@@ -549,7 +549,7 @@ class LockRequests:
         A caller that has stopped waiting cleans up by calling `abandon`.
         """
         request.outcome = outcome
-        if request.give_up():
+        if request.take_claim():
             request.granted_at = now
             request.notified = True
             if outcome == GRANTED:
@@ -562,7 +562,7 @@ class LockRequests:
     def _withdrawn(self, sequence: int) -> bool:
         """Stop waiting for a command's reply. Return True if the command was never sent and never will be."""
         proposal = self._context.numbering.end(sequence)
-        return proposal is not None and proposal.give_up()
+        return proposal is not None and proposal.withdraw()
 
     def _cancel(self, request: LockRequest) -> None:
         self._leave(request)

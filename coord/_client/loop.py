@@ -331,10 +331,10 @@ class Loop:
         if self._engine is None or self._engine.disk_progressed():
             self.transport.wake()
 
-    def give_up(self, proposal: Proposal) -> bool:
+    def stop_waiting(self, proposal: Proposal) -> bool:
         """Stop waiting for `proposal`. Return True if the command will definitely never be applied."""
-        unsent = proposal.give_up()
-        self.post(partial(self.engine.numbering.give_up, proposal.sequence))
+        unsent = proposal.withdraw()
+        self.post(partial(self.engine.numbering.end_unanswered, proposal.sequence))
         return unsent
 
     def read(self, read: Read) -> None:

@@ -100,13 +100,13 @@ class Proposal:
     def error_at_end(self, error: CoordError) -> CoordError:
         """Abandon the proposal because the engine stopped with `error`. Return the error to raise in the caller."""
         # Checking `sent` would race with etcd's writer thread, which may be about to send the proposal.
-        if self.give_up():
+        if self.withdraw():
             return error
         return OutcomeUnknown(
             f"The write was in flight when coord stopped ({error}); check whether it took effect before retrying"
         )
 
-    def give_up(self) -> bool:
+    def withdraw(self) -> bool:
         """Stop waiting for the proposal. Return True if it was never sent and never will be."""
         self.abandoned = True
         try:
@@ -246,7 +246,7 @@ class Numbering:
         while self._blocked_callers:
             self._blocked_callers.popleft().done(None)
 
-    def give_up(self, sequence: int) -> None:
+    def end_unanswered(self, sequence: int) -> None:
         """End a proposal that timed out."""
         if self.end(sequence) is not None:
             self.given_up += 1

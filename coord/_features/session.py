@@ -16,7 +16,7 @@ from coord._client.lease import Lease
 from coord._durations import in_seconds
 from coord._features import misuse
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.calls.losses import report_loss, report_session_id, report_state
+from coord._features.calls.losses import report_loss_hook, report_session_id, report_state
 from coord._platform.callbacks import check_ignored, check_sync
 from coord._platform.logs import Log
 
@@ -80,7 +80,7 @@ class Session:
         """
         check_sync(fn, "session.on_change")
         misuse.record_registered(fn)
-        report_loss()  # `fn` will be called on another thread if the lease runs out
+        report_loss_hook()
 
         def watch(loop: Loop) -> None:
             loop.keep_alive = self._caller

@@ -15,7 +15,7 @@ from types import FrameType
 
 from coord._features.calls.caller import Caller
 from coord._features.locks.blocks import in_tasks
-from coord._features.locks.hold import Hold, check_granted, end_of, give_up
+from coord._features.locks.hold import Hold, check_granted, end_of, withdraw_or_release
 from coord._platform.event_loops import Interruption, running_event_loop
 from coord._platform.scopes import exit_stack_of, statement_frame
 from coord.aio.overruns import overrun_timer
@@ -58,7 +58,7 @@ class AsyncLockBlock:
     def abandon(self) -> None:
         """Close the block, and release its hold in the background. Idempotent."""
         if self._is_opened:
-            give_up(self.hold)
+            withdraw_or_release(self.hold)
             self.end(None)
 
     def end(self, error: BaseException | None) -> bool:

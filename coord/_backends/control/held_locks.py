@@ -39,7 +39,7 @@ from coord._features.calls.steps import WaitStep
 from coord._features.checks import check_name
 from coord._features.elections.leadership import encode
 from coord._features.elections.transfers.responder import CANNOT_CAMPAIGN, IS_STOPPING, Incumbent, answer_transfers
-from coord._features.locks.hold import Hold, end_of, give_up, reason_of, release_to, request_of
+from coord._features.locks.hold import Hold, end_of, reason_of, release_to, request_of, withdraw_or_release
 from coord._features.locks.lock import Acquisition, Lock, gate_notice
 from coord._member.lease_file import LeaseFile
 from coord._platform.clock import clock
@@ -237,7 +237,7 @@ class _CommandHold:
             if not end_of(self.hold) or reason_of(self.hold) == REVOKED:
                 # The program may still be running, and a clean stop of this node would release the lock.
                 self._wait_for_lease_expiry()
-                give_up(self.hold)
+                withdraw_or_release(self.hold)
 
     # -- before it is granted
 
@@ -252,7 +252,7 @@ class _CommandHold:
                     step = steps.send(result)
                     result = self._wait_for_outcome(acquisition, step.seconds) if isinstance(step, WaitStep) else step()
         except BaseException as error:
-            acquisition.give_up()
+            acquisition.cancel()
             if type(error) is not Unavailable:
                 raise
         if acquisition.hold is None:

@@ -41,7 +41,7 @@ class Rejections:
             if proposal not in covered:
                 self._covered = set(proposals)
                 return True
-            proposal.give_up()
+            proposal.withdraw()
             process.numbering.end(proposal.sequence)
             process.counters.write_answered()
             process.defer(proposal.done, reply)

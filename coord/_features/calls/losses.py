@@ -92,6 +92,15 @@ def report_loss(moment: float = math.inf) -> None:
         run.report()
 
 
+def report_loss_hook() -> None:
+    """Record that the caller has registered a hook for losses.
+
+    The hook runs on another thread, where its call cannot be traced to the run. Registering it therefore counts as
+    being shown a loss, which matters only if the lease does become invalid.
+    """
+    report_loss()
+
+
 def report_state(state: str) -> None:
     """Record that the caller is shown a session's state, or a result that follows from it."""
     if state != VALID:

@@ -116,12 +116,12 @@ def write(
                 answered = lost_terms.wait(loop, waiter, deadline - loop.clock())
             else:
                 answered = yield WaitStep(waiter, deadline - loop.clock())
-            unsent = not answered and loop.give_up(proposal)
+            unsent = not answered and loop.stop_waiting(proposal)
         except BaseException:
             if proposal is not None:
-                loop.give_up(proposal)
+                loop.stop_waiting(proposal)
             elif not is_full:
-                _give_up_unreturned(loop, waiter.done)
+                _withdraw_unreturned(loop, waiter.done)
             raise
         reply = reply or waiter.answer  # it may have come just after the timeout
         if reply is None or reply is EXPIRED or reply is WITHDRAWN:
@@ -144,14 +144,14 @@ def propose_until(
         # The proposal expires by itself, because a task that is cancelled during this wait cannot withdraw it.
         return loop.propose(maker, arguments, done, deadline - loop.clock(), deadline)
     except BaseException:
-        _give_up_unreturned(loop, done)
+        _withdraw_unreturned(loop, done)
         raise
 
 
-def _give_up_unreturned(loop: Loop, done: Callable[[Any], None]) -> None:
+def _withdraw_unreturned(loop: Loop, done: Callable[[Any], None]) -> None:
     """End a proposal whose creation a signal handler interrupted. Its open number would soon block all writes."""
     for proposal in loop.engine.numbering.made_for(done):
-        loop.give_up(proposal)
+        loop.stop_waiting(proposal)
 
 
 def confirm_reads(

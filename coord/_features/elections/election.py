@@ -12,7 +12,7 @@ from typing import Any, Literal, TypeVar
 from coord._client.loop import Loop
 from coord._consensus.machine.commands import OWNER_BYTES_MAX
 from coord._features.calls.caller import Caller, HasCaller, caller_of
-from coord._features.calls.losses import CURRENT_RUN, report_loss
+from coord._features.calls.losses import CURRENT_RUN, report_loss, report_loss_hook
 from coord._features.checks import FOREVER, check_name, check_number, check_ttl, timeout_seconds
 from coord._features.elections import endings
 from coord._features.elections.candidate import (
@@ -115,7 +115,7 @@ class Election:
         lease expired), or one of the reasons of `Hold.on_lost`.
         """
         check_sync(fn, "on_revoked")
-        report_loss()  # `fn` will be called on another thread if the lease runs out
+        report_loss_hook()
         self._candidate.add_hook("on_revoked", fn)
         return fn
 
@@ -126,7 +126,7 @@ class Election:
         the other hooks.
         """
         check_sync(fn, "on_jeopardy")
-        report_loss()  # as in `on_revoked`
+        report_loss_hook()
         self._candidate.add_hook("on_jeopardy", fn)
         return fn
 
@@ -244,7 +244,7 @@ class Election:
         loop = self._caller.running_loop()
         loop.check()
         if callback is not None:
-            report_loss()  # as in `on_revoked`
+            report_loss_hook()
         observation = Observation(loop, self._caller.view, election_lock(self.name), callback, self._caller)
         on_read(observation, self._report_ended_terms)
         return observation

@@ -17,7 +17,7 @@ from coord._features.jobs.plan import SchedulePlan, StoredTimetable, Superseded
 from coord._features.jobs.records import DONE, GIVEN_UP, RAN, RESTING
 from coord._features.jobs.rules import Update, answer_trigger
 from coord._features.jobs.store import CoordinatorStore
-from coord._features.locks.hold import Hold, give_up
+from coord._features.locks.hold import Hold, withdraw_or_release
 from coord._features.locks.lock import gate_notice, has_outage
 from coord._features.work import WorkCall
 from coord._platform.logs import Log
@@ -154,7 +154,7 @@ class ScheduleCheck:
         if not self._ended.acquire(blocking=False):
             return False
         if self.slot is not None:
-            give_up(self.slot)
+            withdraw_or_release(self.slot)
         self._cleanup.close()
         self._timer.on_end(self._schedule.name, finding)
         return True

@@ -283,14 +283,14 @@ class JobInvocation:
         """Release the lock in the background, and leave the record in the "running" state, as after a crash."""
         if self._end_lock.acquire(blocking=False):
             self.move_to(None)
-            self.holds.give_up()
+            self.holds.release_in_background()
 
     def clean_up(self) -> None:
         """Release the job's lock after an exception, which a signal handler may have raised in any step. Idempotent."""
         if os.getpid() == self._pid and self._cancellation is None:
             self._end_lock.acquire(blocking=False)
             if self.outcome == RAN:
-                self.holds.give_up()
+                self.holds.release_in_background()
             self.admission.abandon()
             if self._thread is not None:
                 self.move_to(None)
@@ -339,7 +339,7 @@ class JobInvocation:
             self.holds.revoke()
             self._record_cancellation(failure)
         finally:
-            self.holds.give_up()
+            self.holds.release_in_background()
             self.move_to(None)
             self.on_cancel()
             recorded.set()

@@ -25,7 +25,6 @@ from coord._features.jobs.threads import start_thread
 from coord._features.locks.hold import (
     Hold,
     end_of,
-    give_up,
     is_lost,
     lapse,
     lease_of,
@@ -33,6 +32,7 @@ from coord._features.locks.hold import (
     must_stop,
     report_to,
     request_of,
+    withdraw_or_release,
 )
 from coord._features.locks.lock import Lock, new_request
 from coord._platform.logs import Log
@@ -131,7 +131,7 @@ class RunHolds:
     def check(self) -> None:
         """Raise LockLost unless the attempt may record its result now."""
         if not self.losses.allows_new_hold and self.hold is not self.first:
-            self.give_up()
+            self.release_in_background()
             self.first.check()
         for hold in reversed(self._store.holds):
             hold.check()
@@ -161,21 +161,21 @@ class RunHolds:
         self._changed.clear()
 
     def revoke(self) -> None:
-        """Mark the holds as revoked. Call `give_up` to release the locks."""
+        """Mark the holds as revoked. Call `release_in_background` to release the locks."""
         self.is_revoked = True
         self._forfeit()
         _mark_lost(self._latest, REVOKED)
 
-    def give_up(self) -> None:
+    def release_in_background(self) -> None:
         """Release the locks in the background. Idempotent."""
         self._forfeit()
         for hold in reversed(self._latest):
-            give_up(hold)
+            withdraw_or_release(hold)
 
     def release(self) -> None:
         """Release the locks, and block until the group has confirmed that."""
         if self.state is not HoldState.HOLDING:
-            self.give_up()
+            self.release_in_background()
             return
         self._has_ended = True
         try:
@@ -186,7 +186,7 @@ class RunHolds:
                 _log.info(
                     "Could not confirm that the lock of job %s was released: %s", shown_job(self._period.name), error
                 )
-            self.give_up()
+            self.release_in_background()
 
     def resume(self) -> None:
         """Try once to leave the state REGAINING. Blocks until the group responds, and may run on two threads."""
@@ -228,7 +228,7 @@ class RunHolds:
 
     def _refuse(self, reason: str) -> None:
         if self.state is HoldState.REGAINING:
-            self.give_up()
+            self.release_in_background()
             if not self.is_recorded:
                 period = self._period
                 _log.warning(
@@ -264,7 +264,7 @@ class RunHolds:
         _mark_lost(lost, reason)
         for other in lost:
             if other is not hold:
-                give_up(other)
+                withdraw_or_release(other)
         if self.is_revoked:
             start_thread(self._store.loop, f"job-cancel {self._period.name}", self._on_revoked)
         elif self._latest is not lost:
@@ -283,7 +283,7 @@ class RunHolds:
         loop = self._store.loop
         unanswered = [request for request in map(request_of, self._latest) if not request.notified]
         if self._has_ended:  # another thread may have given up only the previous holds
-            self.give_up()
+            self.release_in_background()
         elif unanswered:
             loop.post(partial(loop.engine.requests.acquire, unanswered[0]))
         else:

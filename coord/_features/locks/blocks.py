@@ -27,7 +27,7 @@ class LockBlock:
     lock: tuple[object, str]
     scope: Scope
     #: Releases a hold in the background.
-    give_up: Callable[[Any], None]
+    withdraw_or_release: Callable[[Any], None]
     #: The `Hold`; None while the block waits for the lock.
     hold: Any = None
     pid: int = field(default_factory=os.getpid)
@@ -36,7 +36,7 @@ class LockBlock:
         """Unregister the block, and release its hold in the background. Idempotent."""
         remove(self)
         if self.hold is not None:
-            self.give_up(self.hold)
+            self.withdraw_or_release(self.hold)
 
 
 #: The open blocks in ordered sets, oldest first, by a hash of their lock. A set for each lock would have to be deleted

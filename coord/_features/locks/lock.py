@@ -41,13 +41,13 @@ from coord._features.locks.hold import (
     check_granted,
     covered_block,
     end_of,
-    give_up,
     is_held,
     is_released,
     lease_of,
     leave,
     report_if_lost,
     request_of,
+    withdraw_or_release,
 )
 from coord._features.locks.hold import Hold as Hold
 from coord._features.reserved_names import warn_if_reserved
@@ -238,7 +238,7 @@ class Lock:
             return acquisition.hold
         except BaseException:
             # Includes KeyboardInterrupt, which can be raised on any line.
-            acquisition.give_up()
+            acquisition.cancel()
             raise
 
     def release(self) -> None:
@@ -266,7 +266,7 @@ class Lock:
 
     def __enter__(self) -> Hold:
         caller = calling_frame()
-        block = blocks.LockBlock(self, self._key, Scope(caller), give_up)
+        block = blocks.LockBlock(self, self._key, Scope(caller), withdraw_or_release)
         attach(self, caller, block)
         acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
         try:
@@ -280,7 +280,7 @@ class Lock:
             return hold
         except BaseException:
             blocks.remove(block)
-            acquisition.give_up()
+            acquisition.cancel()
             raise
 
     def _exit(self, block: blocks.LockBlock | None, caller: FrameType, error: BaseException | None) -> None:
@@ -484,61 +484,88 @@ class Acquisition:
         """Yield the actions to perform, and receive their results.
 
         The result of a `WaitStep` is whether the response arrived in time. The result of a function, which may block,
-        is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `give_up` unless the steps run to
+        is its return value. `new_waiter` creates the waiter for each `WaitStep`. Call `cancel` unless the steps run to
         completion. `is_nested` returns whether the lock is held by a block that cannot exit while the caller waits.
         """
-        lock, seconds = self._lock, self.seconds
-        if lock._caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
+        lock = self._lock
+        caller = lock._caller
+        seconds = self.seconds
+        if caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
             return
-        loop = lock._caller.running_loop()
+        loop = caller.running_loop()
         deadline = loop.clock() + seconds
-        if not loop.engine.own.is_open and lock._caller.view.is_ready():
-            yield partial(lock._caller.await_session, min(deadline, loop.clock() + lock._caller.default_timeout))
+        if not loop.engine.own.is_open and caller.view.is_ready():
+            yield partial(caller.await_session, min(deadline, loop.clock() + caller.default_timeout))
+        while True:
+            hold, waiter = self._new_attempt(loop, new_waiter)
+            request = request_of(hold)
+            if request.notified:  # the cache has lent the hold
+                break
+            yield from send_acquire(loop, request, waiter, deadline)
+            is_answered = request.notified or (yield from self._await_answer(loop, hold, waiter, deadline, is_nested))
+            if not self._is_granted(loop, request, is_answered):
+                self.cancel()
+                return
+            if is_held(hold):
+                break
+            is_in_time = yield from _await_lease(loop, hold, deadline)
+            if is_held(hold):
+                break
+            self.cancel()
+            if not is_in_time:
+                return
+        # Another thread or task may have used the handle until now.
+        lock._keep(hold, self._user)
+
+    def _new_attempt(self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
+        """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""
+        lock = self._lock
         while True:
             if loop.is_closing:
                 closing.check_acquire(lock._caller, lock.name)
             waiter = new_waiter(loop)
             hold = self.hold = lock._new_hold(loop, waiter.done, self._waits)
-            request = request_of(hold)
             lock._occupy(hold, self._user, self._in_block)
-            if request.cached and loop.engine.requests.acquire_locally(request, loop.clock()):
-                lock._keep(hold, self._user)
-                return
-            if request.state != NEW:  # another thread took the cached hold first
-                self.give_up()
-                continue
-            if not self._waits and self.fails_fast and lock._caller.view.lacks_majority():
-                raise lock._caller.view.no_answer(True, 0.0)
-            yield from send_acquire(loop, request, waiter, deadline)
-            lost = False
-            while lock.shared and self.waits_forever and is_nested and not request.notified:
-                if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested():
-                    break
-                yield partial(_check_not_behind_writer, lock, hold)
-            answered = request.notified or (yield WaitStep(waiter, deadline - loop.clock()))
-            if not (answered or self._waits) and (longer := loop.engine.requests.doubtful_until - loop.clock()) > 0:
-                answered = yield WaitStep(waiter, longer)
-            if loop.is_closing:
-                closing.check_acquire(lock._caller, lock.name)
-            if not answered and request.give_up():
-                if (refusal := loop.engine.own.refusal) is not None:
-                    raise copy_error(refusal)
-                if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
-                    raise lock._caller.no_answer(True, None)
-            elif request.outcome == REFUSED:
-                assert request.error is not None
-                raise copy_error(request.error)
-            elif request.outcome == GRANTED:
-                # This process may have been paused since the grant. If the lease has expired, wait until it is
-                # renewed or has ended permanently.
-                lost = lease_of(hold).is_valid(loop.clock()) or (yield partial(_wait_for_lease, loop, hold, deadline))
-                if is_held(hold):
-                    # Another thread or task may have used the handle until now.
-                    lock._keep(hold, self._user)
-                    return
-            self.give_up()
-            if not lost:
-                return
+            if not lock._cached:
+                break
+            if loop.engine.requests.acquire_locally(request_of(hold), loop.clock()):
+                return hold, waiter
+            if request_of(hold).state == NEW:
+                break
+            self.cancel()  # another thread took the cached hold first
+        if not self._waits and self.fails_fast and lock._caller.view.lacks_majority():
+            raise lock._caller.view.no_answer(True, 0.0)
+        return hold, waiter
+
+    def _await_answer(
+        self, loop: Loop, hold: Hold, waiter: W, deadline: float, is_nested: Callable[[], bool] | None
+    ) -> Generator[Any, Any, bool]:
+        """Wait until the request is granted, denied or refused. Return False on timeout."""
+        request = request_of(hold)
+        while self._lock.shared and self.waits_forever and is_nested and not request.notified:
+            if (yield WaitStep(waiter, _NESTED_CHECK_SECONDS)) or not is_nested():
+                break
+            yield partial(_check_not_behind_writer, self._lock, hold)
+        if request.notified or (yield WaitStep(waiter, deadline - loop.clock())):
+            return True
+        longer = loop.engine.requests.doubtful_until - loop.clock()
+        return not self._waits and longer > 0 and (yield WaitStep(waiter, longer))
+
+    def _is_granted(self, loop: Loop, request: LockRequest, is_answered: bool) -> bool:
+        """End the wait, and return whether the lock was granted. Raises an error unless the lock was merely busy."""
+        caller = self._lock._caller
+        if loop.is_closing:
+            closing.check_acquire(caller, request.name)
+        if not is_answered and request.take_claim():
+            if (refusal := loop.engine.own.refusal) is not None:
+                raise copy_error(refusal)
+            if not self._waits and request.state != WAITING:  # an unanswered recall means that the lock is taken
+                raise caller.no_answer(True, None)
+            return False
+        if request.outcome == REFUSED:
+            assert request.error is not None
+            raise copy_error(request.error)
+        return request.outcome == GRANTED
 
     def retries_start(self) -> bool:
         return self.waits_forever and self._lock._caller.serving.locks_outlast_outage()
@@ -554,11 +581,11 @@ class Acquisition:
         caller.running_loop().check()
         return deadline - clock()
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         """Withdraw the request, or release the lock if it was granted. Idempotent."""
         hold = self.hold
         if hold is not None:
-            give_up(hold)
+            withdraw_or_release(hold)
             self.hold = None
 
 
@@ -575,10 +602,17 @@ def _check_not_behind_writer(lock: Lock, hold: Hold) -> None:
             )
 
 
-def _wait_for_lease(loop: Loop, hold: Hold, deadline: float) -> bool:
-    """Block until the lease of a granted lock becomes valid again or ends. Return False on timeout."""
+def _await_lease(loop: Loop, hold: Hold, deadline: float) -> Generator[Any, Any, bool]:
+    """Wait until the lease of a granted lock is valid or has ended permanently. Return False on timeout.
+
+    The lease can be invalid because this process was paused after the grant.
+    """
     lease = lease_of(hold)
-    return bool(lost_terms.when(loop, lambda: bool(lease.ended or lease.is_valid(loop.clock())) or None, deadline))
+
+    def is_decided() -> bool | None:
+        return bool(lease.ended or lease.is_valid(loop.clock())) or None
+
+    return lease.is_valid(loop.clock()) or bool((yield partial(lost_terms.when, loop, is_decided, deadline)))
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -701,7 +735,7 @@ def abandon(lock: Lock) -> None:
     raise before the result of `acquire` is stored, or before the release starts.
     """
     if lock._hold is not None:
-        give_up(lock._hold)
+        withdraw_or_release(lock._hold)
 
 
 def timed_out(lock: Lock, function: str = "") -> LockTimeout:

@@ -432,7 +432,7 @@ def test_the_cancelling_is_repeated_until_it_is_answered(replica: Replica) -> No
 def test_one_of_the_two_wins_when_the_grant_and_the_deadline_meet(replica: Replica) -> None:
     request = _sent(replica)
     replica.commit()
-    assert request.give_up(), "the caller is first"
+    assert request.take_claim(), "the caller is first"
     replica.answer()
     replica.requests.housekeep()
     replica.answer()
@@ -442,7 +442,7 @@ def test_one_of_the_two_wins_when_the_grant_and_the_deadline_meet(replica: Repli
     assert replica.left() == []
 
     request = granted(replica)
-    assert not request.give_up(), "the loop was first, so the caller finds all it needs"
+    assert not request.take_claim(), "the loop was first, so the caller finds all it needs"
     assert (request.outcome, request.lease) == ("granted", replica.lease)
 
 
@@ -796,7 +796,7 @@ def _moves(replica: Replica, rng: random.Random, live: list[Asked]) -> Iterator[
 
     def give_up() -> None:
         request = rng.choice(live)
-        request.give_up()
+        request.take_claim()
         replica.requests.abandon(request)
 
     def release() -> None:

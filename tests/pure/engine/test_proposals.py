@@ -175,7 +175,7 @@ def test_given_up_before_it_is_sent_it_never_is(numbering: Numbering, outbox: Ou
     given_up, kept = begun(numbering, 2)
     outbox.add(given_up)
     outbox.add(kept)
-    assert given_up.give_up() is True
+    assert given_up.withdraw() is True
     assert sent_in(outbox) == [kept.entry]
 
 
@@ -183,7 +183,7 @@ def test_given_up_after_it_is_sent_it_may_happen_but_is_not_sent_again(numbering
     (proposal,) = begun(numbering, 1)
     outbox.add(proposal)
     assert sent_in(outbox) == [proposal.entry]
-    assert proposal.give_up() is False
+    assert proposal.withdraw() is False
     numbering.end(proposal.sequence)
     outbox.restart([], numbering.unanswered())
     assert not outbox
@@ -192,7 +192,7 @@ def test_given_up_after_it_is_sent_it_may_happen_but_is_not_sent_again(numbering
 
 def test_giving_up_twice_is_as_certain_as_once(numbering: Numbering) -> None:
     (proposal,) = begun(numbering, 1)
-    assert proposal.give_up() is True
+    assert proposal.withdraw() is True
     assert proposal.may_be_sent() is False
 
 
@@ -205,7 +205,7 @@ def test_the_race_has_exactly_one_winner(numbering: Numbering) -> None:
 
         def give_up(proposal: Proposal = proposal, start: threading.Barrier = start, won: Any = won) -> None:
             start.wait()
-            won["caller"] = proposal.give_up()
+            won["caller"] = proposal.withdraw()
 
         caller = threading.Thread(target=give_up)
         caller.start()
@@ -241,7 +241,7 @@ def test_prune_lets_go_of_what_was_given_up_and_of_nothing_else(numbering: Numbe
     kept, given_up, also_kept = begun(numbering, 3)
     for proposal in (kept, given_up, also_kept):
         outbox.add(proposal)
-    given_up.give_up()
+    given_up.withdraw()
     outbox.prune()
     assert sent_in(outbox) == [b"opening", kept.entry, also_kept.entry]
 
@@ -390,7 +390,7 @@ class Scenario:
             self.started += 1
             self.outbox.add(proposal)
             if self.random.random() < 0.1:
-                self.given_up[call] = proposal.give_up()
+                self.given_up[call] = proposal.withdraw()
                 self.numbering.end(proposal.sequence)
 
     def exchange(self, reliable: bool = False) -> None:

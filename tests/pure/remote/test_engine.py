@@ -562,7 +562,7 @@ def test_it_backs_off_from_a_busy_member() -> None:
     harness.hear(Busy("submit", submit.stream, "bytes"))
     proposal = harness.put("later")
     assert not harness.heard(Submit) and not proposal.sent, "it goes on sending"
-    assert proposal.give_up(), "what was never sent has certainly not happened"
+    assert proposal.withdraw(), "what was never sent has certainly not happened"
     harness.iterate(1.0)
     assert harness.heard(Submit)
 

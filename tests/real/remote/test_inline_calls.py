@@ -18,7 +18,7 @@ from coord._consensus.machine import commands, lock_table
 from coord._consensus.machine.commands import WINDOW
 from coord._consensus.wire.client_messages import LockUpdate
 from coord._features.calls import inline_caller
-from coord._features.locks.hold import give_up
+from coord._features.locks.hold import withdraw_or_release
 from coord._platform import gil
 from coord.transports import inline_connection
 from remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
@@ -281,7 +281,7 @@ def test_an_inline_acquire_does_not_overtake_a_background_release(locker):
     for _ in range(50):
         hold = locker.lock("l").acquire(blocking=False)
         assert hold is not None
-        give_up(hold)
+        withdraw_or_release(hold)
 
 
 @pytest.mark.parametrize(

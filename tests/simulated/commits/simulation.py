@@ -18,7 +18,7 @@ from coord._consensus.machine import transaction_commands
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version
 from coord._features.calls.caller import caller_of
-from coord._features.locks.hold import give_up
+from coord._features.locks.hold import withdraw_or_release
 from coord._features.transactions.ledger import LEDGERS
 from coord.testing import Group
 from support.actors import Scheduler
@@ -174,11 +174,13 @@ class CommitSimulation:
     def locked(self, node):
         if hold := node.lock("job", fenced=True).acquire(timeout=1.0):
             if len(self.jobs) == 1:  # another thread releases it meanwhile
-                self.scheduler.spawn(node, lambda: (self.scheduler.sleep(self.rng.uniform(0, 0.05)), give_up(hold)))
+                self.scheduler.spawn(
+                    node, lambda: (self.scheduler.sleep(self.rng.uniform(0, 0.05)), withdraw_or_release(hold))
+                )
             try:
                 self.transact(node, hold)
             finally:
-                give_up(hold)
+                withdraw_or_release(hold)
 
     def transact(self, node, hold=None):
         rng = self.rng

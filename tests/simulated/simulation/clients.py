@@ -239,13 +239,13 @@ class Client:
         self._sim.replies.doubtful.add((proposal.session, proposal.sequence))
 
     def _give_up(self, call: ClientOperation, proposal: Proposal, process: SimProcess) -> None:
-        """As `Loop.give_up`, in the caller's thread."""
+        """As `Loop.stop_waiting`, in the caller's thread."""
         if call is not self.call or process.dead:
             return
         if process.paused_until > self._sim.timeline.now:
             self._sim.timeline.at(process.paused_until, self._give_up, call, proposal, process)
             return
-        unsent = proposal.give_up()
+        unsent = proposal.withdraw()
         process.replica.numbering.end(proposal.sequence)
         if unsent:
             self._withdraw(proposal)

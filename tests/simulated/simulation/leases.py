@@ -74,7 +74,7 @@ class Asked:
     def ask(self) -> None:
         requests = self.process.replica.requests
         if self.uses_cache and requests.acquire_locally(self.request, self.process.local()):
-            self.request.give_up()  # a local grant cannot time out
+            self.request.take_claim()  # a local grant cannot time out
             self._leases.borrowed(self)
             self._was_told(self.request)
         else:
@@ -89,7 +89,7 @@ class Asked:
 
     def give_up(self) -> bool:
         """The caller's time is up. False: it was told meanwhile."""
-        if not self.request.give_up():
+        if not self.request.take_claim():
             return False
         self.abandon()
         return True

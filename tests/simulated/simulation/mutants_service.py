@@ -165,8 +165,8 @@ OUTCOMES = [
         (
             Replica,
             "_expire_proposals",
-            "answer = WITHDRAWN if proposal.give_up() else EXPIRED",
-            "answer = WITHDRAWN; proposal.give_up()",
+            "answer = WITHDRAWN if proposal.withdraw() else EXPIRED",
+            "answer = WITHDRAWN; proposal.withdraw()",
         ),
         profile=impatient_callers,
     ),

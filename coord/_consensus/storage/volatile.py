@@ -63,7 +63,7 @@ class VolatileStorage:
         """Ignore `callback`, because all progress happens in `write`."""
 
     def compact(self, index: int) -> None:
-        """Do nothing, because only the Raft core stores the log."""
+        self._stream.compact(index)
 
     def snapshot_writer(self, index: int, term: int) -> VolatileSnapshot:
         with self._lock:

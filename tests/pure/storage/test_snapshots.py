@@ -57,6 +57,16 @@ def test_the_two_newest_are_kept(storage: Either) -> None:
     assert storage.read_snapshot(6, 0, 1000) == content_of(6)
 
 
+def test_volatile_storage_forgets_the_terms_of_compacted_entries() -> None:
+    storage = VolatileStorage()
+    for term in range(1, 101):
+        storage.write(appended(term, term, term))
+    storage.compact(98)
+    assert [term for _, term in storage._stream._runs] == [99, 100]
+    storage.write(Persist(101, truncate_from=99, batches=[batch(99, 101)]))
+    assert storage._stream.position == (99, 101)
+
+
 def test_pitfall_37_a_pull_restarts_after_a_failed_sync() -> None:
     disk, storage = fresh_storage()
     snapshots = Snapshots(

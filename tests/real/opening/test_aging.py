@@ -1,0 +1,22 @@
+"""A worker and its member do not grow with the amount of work that they have done."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from opening import aging
+from support.checkout import search_path
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_only_planted_leaks_grow(directory: Path) -> None:
+    environment = {**os.environ, "PYTHONPATH": search_path()}
+    output = subprocess.check_output([sys.executable, "-m", aging.__name__], cwd=directory, env=environment)
+    assert json.loads(output) == {"grown": {}, "planted": list(aging.LEAKS)}

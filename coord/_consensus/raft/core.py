@@ -158,7 +158,7 @@ class Core(RaftState):
         return progress.caught_up and self.now - progress.round_started_at <= self.settings.election_timeout[0]
 
     def forget_member(self, name: str) -> None:
-        """Discard the state kept for member `name`, whose removal has committed."""
+        """Discard the state kept for member `name`, whose removal has committed and which has no `Progress`."""
         self.gone.discard(name)
         for records in (
             self.seen,
@@ -169,7 +169,7 @@ class Core(RaftState):
             self.served,
         ):
             records.pop(name, None)
-        if self.leading is not None and name not in self.leading.progress:
+        if self.leading is not None:
             for table in (self.leading.proposed, self.leading.awaited, self.leading.notices.awaited):
                 table.pop(name, None)
 

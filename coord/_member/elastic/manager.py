@@ -88,13 +88,17 @@ class ElasticManager:
         if not committed:
             return
         self._policy_at = -math.inf
-        # Every roll-out brings new names. Removed members are forgotten one change later, once they were notified.
-        for name in self._removed - membership.members.keys() - core.membership.members.keys():
+        # Every roll-out brings new names. Removed members are forgotten at the first change after their notice.
+        self._removed -= membership.members.keys() | core.membership.members.keys()
+        for name in [name for name in self._removed if core.progress_of(name) is None]:
+            self._removed.remove(name)
             core.forget_member(name)
             self._replica.last_contact.pop(name, None)
-        self._names, self._removed = set(membership.members), self._names - membership.members.keys()
+        removed = self._names - membership.members.keys()
+        self._removed |= removed
+        self._names = set(membership.members)
         # If a host rejoins under its name, the new record matches any incarnation until the host has responded.
-        for name in self._removed:
+        for name in removed:
             self._departures.forget(name)
 
     def spares(self) -> list[str]:

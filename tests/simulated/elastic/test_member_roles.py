@@ -5,6 +5,7 @@ import math
 import pytest
 
 from coord._consensus.paxos.operations import INCREMENT, OK, RegisterCall
+from coord._consensus.raft import membership_changes
 from coord._consensus.wire.peer_messages import Leave
 from coord._member.elastic.roles import Leaving
 from coord.testing.disk import SimDisk
@@ -245,6 +246,22 @@ def test_removed_members_are_forgotten():
         leader.replica.last_contact,
     )
     assert max(map(len, tables)) <= 4
+
+
+def test_a_member_is_forgotten_even_if_its_notice_outlasts_the_next_change(monkeypatch):
+    sim = settled(3)
+    core = sim.leader().replica.core
+    departed = followers(sim)[0]
+    with monkeypatch.context() as patch:
+        patch.setattr(membership_changes, "drop_departed", lambda core, leading: None)
+        stop(sim, [departed])
+        sim.add_pod()
+        sim.wait_until_settled()
+    assert core.progress_of(departed.member) is not None
+    sim.wait_for(lambda: core.progress_of(departed.member) is None, "the end of the notice")
+    stop(sim, followers(sim)[:1])
+    for table in core.windows, core.leading.proposed, core.leading.awaited, core.leading.notices.awaited:
+        assert departed.member not in table
 
 
 def increment(sim):

@@ -13,8 +13,9 @@ RELEASE_0_3 = "3cc4c0be"
 RELEASE_0_4 = "9e52bd75"
 RELEASE_0_5 = "c143d80a"
 RELEASE_0_6 = "5d46b456"
+RELEASE_0_7 = "d8cd1074"
 #: The latest release, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_6
+PREVIOUS = RELEASE_0_7
 
 
 def unpack(commit: str, parent: Path) -> Path:

@@ -14,7 +14,8 @@ import coord
 
 # The TTL is also the wait of a new elastic group.
 OPTIONS = coord.Options(session_ttl=20.0, default_timeout=60.0, snapshot_entries=100)
-IS_NEW = hasattr(coord.Hold, "stopping")
+# An earlier release is imported from the working directory.
+IS_NEW = not coord.__file__.startswith(os.getcwd())
 HAS_KEY_LOCKS = "lock_per_key" in inspect.signature(coord.Coordinator.once).parameters
 
 here = coord.from_env(**json.loads(sys.argv[1]), options=OPTIONS, registry=None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -163,6 +164,11 @@ class LockRequest:
         grant.metric_label = self.metric_label
         return grant
 
+    def drop_callbacks(self) -> None:
+        """Break the reference cycles with the caller's objects, so that a released hold needs no garbage collection."""
+        self.notify = self.lost = ignore
+        self.on_overdue = None
+
     @property
     def is_in_use(self) -> bool:
         """Whether the caller holds the lock. Unlike `state`, this is up to date right after an inline call."""
@@ -171,7 +177,7 @@ class LockRequest:
     @property
     def until(self) -> float:
         """The time when the lock's TTL expires, according to this process's clock."""
-        return float("inf") if self.own_lease is None else self.own_lease.until
+        return math.inf if self.own_lease is None else self.own_lease.until
 
     def promise(self, until: float) -> None:
         """Keep the lock from other requests until `until`, even if the hold is revoked. Any thread may call this.

@@ -289,6 +289,9 @@ class LockRequests:
         """Register `observer` to be called on the loop thread whenever the lock `name` changes."""
         self._observers.setdefault(name, []).append(observer)
 
+    def is_observed(self, name: str) -> bool:
+        return name in self._observers
+
     def unobserve(self, name: str, observer: Callable[[], object]) -> None:
         """Stop calling `observer`. Idempotent."""
         observers = self._observers.get(name, [])
@@ -593,6 +596,7 @@ class LockRequests:
             self._cancel(request)
             return
         done = self._finish(request)
+        request.drop_callbacks()
         if done is not None and isinstance(reply, Exception):
             done(reply)
         elif done is not None:

@@ -158,7 +158,7 @@ class Numbering:
         return None. Raise QuotaExceeded if the entry exceeds `max_bytes`. If no proposal is returned and
         `needs_advance` is true, the caller must schedule `advance` on the loop thread.
         """
-        deadline = clock() + timeout
+        deadline = clock() + timeout if timeout > 0 else 0.0
         is_full = len(self._open) >= most or self._drawn - self._low_water >= WINDOW
         if is_full and not self._wait_until(partial(self._has_room, most), deadline):
             return None

@@ -18,7 +18,8 @@ def check_name(name: object, kind: str, max_bytes: int) -> str:
     """Return `name` as a plain str. Raises TypeError or ConfigurationError if it is invalid, empty or too long."""
     if not isinstance(name, str):
         raise TypeError(f"the {kind} name must be a str, not {type(name).__name__}")
-    name = plain(name)
+    if type(name) is not str:
+        name = plain(name)
     try:
         length = len(name.encode())
     except UnicodeEncodeError as error:
@@ -41,8 +42,10 @@ def check_number(name: str, value: object, low: int, high: int) -> None:
 
 def check_ttl(ttl: float | timedelta | None) -> float | None:
     """Validate the TTL of a lock or leadership, and return it in seconds."""
+    if ttl is None:
+        return None
     ttl = in_seconds(ttl, "ttl")
-    if ttl is not None and (not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9):
+    if not isinstance(ttl, int | float) or isinstance(ttl, bool) or not 0.1 <= ttl < 1e9:
         raise ConfigurationError(
             f"ttl={ttl!r} is invalid. Pass None, or a number of seconds that is at least 0.1 and less than a billion."
         )
@@ -53,6 +56,8 @@ def timeout_seconds(timeout: float | timedelta | None, default: float) -> float:
     """Validate a timeout and return it in seconds: infinity for -1, and `default` for None."""
     if timeout is None:
         return default
+    if type(timeout) is int and timeout == -1:
+        return FOREVER
     timeout = in_seconds(timeout)
     if not isinstance(timeout, int | float) or isinstance(timeout, bool) or not (timeout >= 0 or timeout == -1):
         raise ValueError(

@@ -86,9 +86,12 @@ def forget_all() -> None:
 
 def _update_interval() -> None:
     while True:
-        wanted = _LOW_INTERVAL if 0 < len(_waiters) <= FEW_WAITERS else _DEFAULT_INTERVAL
-        present = sys.getswitchinterval()
-        if present == wanted or present not in (_DEFAULT_INTERVAL, _LOW_INTERVAL):
+        count = len(_waiters)
+        if 0 < count <= FEW_WAITERS:
+            if sys.getswitchinterval() == _DEFAULT_INTERVAL:
+                sys.setswitchinterval(_LOW_INTERVAL)
+        elif sys.getswitchinterval() == _LOW_INTERVAL:
+            sys.setswitchinterval(_DEFAULT_INTERVAL)
+        # Another thread may have been added or removed in the meantime.
+        if len(_waiters) == count:
             return
-        # Check again afterwards, because another thread may have been added or removed in the meantime.
-        sys.setswitchinterval(wanted)

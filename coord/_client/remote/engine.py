@@ -55,6 +55,7 @@ from coord._consensus.wire.client_messages import (
     WatchUpdate,
 )
 from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.inline_frames import KnownHeader
 from coord._platform.threads import AtomicMax
 from coord.errors import CoordError, OutcomeUnknown
 from coord.options import Options
@@ -114,6 +115,8 @@ class Remote(EngineBase):
         self.member_changed: Callable[[], None] = lambda: None
         #: Writes that callers have sent as inline calls, with their send times.
         self.inline_writes: dict[Proposal, float] = {}
+        #: The header of the last reply to such a write.
+        self.reply_header: KnownHeader | None = None
         #: The reason for the member's last rejection, and the time until which no commands are sent.
         self.shed_reason = ""
         self._hold_until = 0.0

@@ -20,8 +20,9 @@ from coord._client.remote.engine import Remote
 from coord._client.remote.queries import Query
 from coord._consensus.machine import command_checks, commands, replies
 from coord._consensus.machine.fields import NAME
+from coord._consensus.machine.values import pack
 from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
-from coord._consensus.wire.client_codec import decode_from_member, encode
+from coord._consensus.wire.client_codec import decode_from_member, encode, template_for
 from coord._consensus.wire.client_messages import (
     INLINE_ENTRY_BYTES_MAX,
     LATE,
@@ -31,10 +32,12 @@ from coord._consensus.wire.client_messages import (
     Replies,
 )
 from coord._consensus.wire.frame import BadFrame
+from coord._consensus.wire.inline_frames import KnownHeader
 from coord._consensus.wire.version import active
 
 #: Writes of the config map, whose replies change no state of the client.
 _WRITES = frozenset((commands.PUT, commands.DELETE, commands.DELETE_PREFIX, commands.TRANSACTION))
+_WRITE_REPLIES = (replies.OK, replies.CONFLICT)
 #: Lock commands, and their usual replies. The caller passes those to the loop afterwards.
 _LOCK_REPLIES = {commands.ACQUIRE: (replies.GRANTED, replies.WAITING, replies.DENIED), commands.RELEASE: (replies.OK,)}
 #: Reads of the config map. They are idempotent, and their answers need no ordering with lock updates.
@@ -45,19 +48,18 @@ def address_for(remote: Remote, call: Proposal | Query) -> str | None:
     """Return the address of the attached member if `call` can be sent inline now, else None."""
     if remote.failure is not None or remote.own.leaving or not active("inline calls", remote.connection.protocol):
         return None
+    # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
     if isinstance(call, Query):
-        fits = call.arguments[0] in _READS
+        fits = call.arguments[0] in _READS and not _is_watched(call, remote.subscriptions.watched)
     else:
         # The oldest open command overtakes no other.
-        is_plain = (call.kind in _WRITES or call.kind in _LOCK_REPLIES) and len(call.entry) <= INLINE_ENTRY_BYTES_MAX
-        fits = is_plain and remote.own.is_open and remote.numbering.is_oldest(call)
-    # The loop's thread is woken for a watch's changes anyway, and no call may run ahead of them.
-    return remote.connection.address if fits and not _is_watched(call, remote.subscriptions.watched) else None
+        fits = len(call.entry) <= INLINE_ENTRY_BYTES_MAX and remote.own.is_open and remote.numbering.is_oldest(call)
+        if call.kind not in _LOCK_REPLIES:
+            fits = fits and call.kind in _WRITES and not remote.subscriptions.watched.is_written_by(call)
+    return remote.connection.address if fits else None
 
 
-def _is_watched(call: Proposal | Query, watched: PrefixIndex[int]) -> bool:
-    if isinstance(call, Proposal):
-        return call.kind in _WRITES and watched.is_written_by(call)
+def _is_watched(call: Query, watched: PrefixIndex[int]) -> bool:
     name, arguments = call.arguments
     if name in ("get", "tracked_get"):
         return bool(watched.matching(arguments[0]))
@@ -80,7 +82,7 @@ def frame_of(remote: Remote, call: Proposal | Query, now: float) -> bytes:
         return encode(remote.connection.identity, "", InlineQueryRequest(*fields, remote.numbering.session))
     call.may_be_sent()
     remote.inline_writes[call] = now
-    return encode(remote.connection.identity, "", InlineSubmit(call.session, call.entry))
+    return template_for(InlineSubmit, remote.connection.identity, "").write(pack((call.session, call.entry)))
 
 
 def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
@@ -89,26 +91,31 @@ def answer_in(remote: Remote, call: Proposal | Query, frame: bytes) -> Any:
     The result is the reply to a write, the log index and the reply for a lock command, or the `QueryResponse` to a
     query. None means that the caller must use the general path.
     """
+    identity = remote.connection.identity
+    header = remote.reply_header
+    if header and type(call) is Proposal and (found := header.read_reply(frame, identity, call.session, call.sequence)):
+        index, reply = found
+        return _settle(remote, call, index, reply) if _accept(remote, header.sender.name, index) else None
     try:
-        sender, message = decode_from_member(frame, remote.connection.identity)
+        sender, message = decode_from_member(frame, identity)
     except BadFrame:
         return None
     if isinstance(call, Proposal):
-        return (
-            _settle(remote, call, message)
-            if type(message) is Replies and _accept(remote, sender.name, message)
-            else None
-        )
+        if type(message) is not Replies or not _accept(remote, sender.name, message.index):
+            return None
+        remote.reply_header = KnownHeader(frame, sender, identity)
+        own = dict(message.replies).get(call.sequence)
+        return _settle(remote, call, message.index, own) if own and message.session == call.session else None
     if type(message) is not QueryResponse or message.number != call.number or message.status == LATE:
         return None
-    return message if _accept(remote, sender.name, message) else None
+    return message if _accept(remote, sender.name, message.index) else None
 
 
-def _accept(remote: Remote, sender: str, message: Replies | QueryResponse) -> bool:
+def _accept(remote: Remote, sender: str, index: int) -> bool:
     """Record the response's index, and return whether it comes from the client's current member."""
     # A member to which the client switches from now on must have this index. One to which it has already switched may
     # not, and answers that were remembered from that member could be older than this response.
-    remote.seen.raise_to(message.index)
+    remote.seen.raise_to(index)
     return sender == remote.connection.member_name
 
 
@@ -133,12 +140,9 @@ def keep_queue_order(remote: Remote, name: str) -> None:
                 remote.enqueue((proposal,))
 
 
-def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:
-    reply = dict(message.replies).get(proposal.sequence)
-    if reply is None or message.session != proposal.session:
-        return None
+def _settle(remote: Remote, proposal: Proposal, index: int, reply: replies.Reply) -> Any:
     # Other replies concern the session, or lack a value that must be fetched.
-    if reply[0] not in _LOCK_REPLIES.get(proposal.kind, (replies.OK, replies.CONFLICT)):
+    if reply[0] not in _LOCK_REPLIES.get(proposal.kind, _WRITE_REPLIES):
         return None
     if reply[0] == replies.CONFLICT and replies.lacks_value(reply):
         return None
@@ -151,4 +155,4 @@ def _settle(remote: Remote, proposal: Proposal, message: Replies) -> Any:
         remote.counters.write_answered()
     if proposal.kind in _WRITES:
         return reply
-    return (message.index, reply) if is_ours else None
+    return (index, reply) if is_ours else None

@@ -103,13 +103,16 @@ def remembered_value_bytes(reply: Reply) -> int:
     return 0 if current is None or current[0] is None else len(current[0])
 
 
+_PLAIN_TYPES = frozenset((int, str))
+
+
 def is_reply(reply: object) -> bool:
     """Return whether an object from a snapshot is a valid reply. A reply is a flat tuple, except that a conflict reply
     contains a nested record."""
     if type(reply) is not tuple or not reply or type(reply[0]) is not int or not OK <= reply[0] <= NOT_ALLOWED:
         return False
     if reply[0] != CONFLICT:
-        return {int, str}.issuperset(map(type, reply))
+        return _PLAIN_TYPES.issuperset(map(type, reply))
     if len(reply) != 3 or type(reply[1]) is not str:
         return False
     current = reply[2]

@@ -88,14 +88,14 @@ from coord._consensus.wire.frame import (
     KIND_AT,
     NUMBER_LIMIT,
     PREAMBLE_CRCS,
-    PREAMBLES,
     BadFrame,
     Header,
     Identity,
+    common_header,
     read_header,
     same_cluster,
-    write_header,
 )
+from coord._consensus.wire.frame_templates import FrameTemplate
 from coord._consensus.wire.version import OLDEST
 
 #: The kinds that belong to this module.
@@ -389,13 +389,19 @@ def encode(
 
     The caller must pass valid fields. A field that the decoder would reject does not always raise an exception here.
     """
-    kind = _KIND_OF[type(message)]
-    values = kind.values(message)
+    message_type: type = type(message)
+    values = _KIND_OF[message_type].values(message)
     if type(message) is Welcome:
         values = tuple([tuple(value.items()) if type(value) is dict else value for value in values])
-    body = pack(values)
-    summed = write_header(kind.number, sender, recipient, recipient_incarnation, 0, len(body)) + body
-    return b"".join((PREAMBLES[version], CRC.pack(zlib.crc32(summed, PREAMBLE_CRCS[version])), summed))
+    return template_for(message_type, sender, recipient, recipient_incarnation, version).write(pack(values))
+
+
+@lru_cache(HEADERS_KEPT)
+def template_for(
+    message: type[Any], sender: Identity, recipient: str, recipient_incarnation: int = ANY, version: int = OLDEST
+) -> FrameTemplate:
+    """Return the template that turns the packed fields of a `message` into a frame."""
+    return FrameTemplate(version, common_header(_KIND_OF[message].number, sender, recipient, recipient_incarnation, 0))
 
 
 def decode_from_client(frame: bytes, receiver: Identity) -> ClientEnvelope:

@@ -159,14 +159,6 @@ def version_of(frame: bytes) -> int:
     return frame[len(MAGIC)]
 
 
-def write_header(
-    kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int, body_bytes: int
-) -> bytes:
-    """Encode the part of the header after the CRC, for a body of `body_bytes` bytes."""
-    common = common_header(kind, sender, recipient, recipient_incarnation, term)
-    return _LENGTH.pack(KIND_AT + len(common) + body_bytes) + common
-
-
 @lru_cache(HEADERS_KEPT)
 def common_header(kind: int, sender: Identity, recipient: str, recipient_incarnation: int, term: int) -> bytes:
     """Encode the part of the header that starts at the kind field. This part is constant for a given kind, sender,

@@ -1,7 +1,6 @@
-"""Cached frame headers for a member that repeatedly sends the same kind of message to the same peer.
+"""Cached frame headers for a process that repeatedly sends the same kind of message to the same peer.
 
-`coord._consensus.wire.peer_codec` defines the frames and validates their senders. It writes every frame with a
-`FrameTemplate`.
+The two codecs define the frames and validate their senders. They write every frame with a `FrameTemplate`.
 """
 
 from __future__ import annotations
@@ -9,10 +8,11 @@ from __future__ import annotations
 import struct
 import zlib
 
-from coord._consensus.wire.frame import CRC, CRC_END, CRC_START, HEADER_BYTES, KIND_AT, PREAMBLE_CRCS, PREAMBLES
+from coord._consensus.wire.frame import CRC_END, CRC_START, HEADER_BYTES, KIND_AT, PREAMBLE_CRCS, PREAMBLES
 
 _LENGTH = struct.Struct("<I")
-_CRC_AND_LENGTH = struct.Struct("<II")
+_PREAMBLE_AND_CRC = struct.Struct(f"<{CRC_START}sI")
+_START = struct.Struct(f"<{CRC_START}sII")
 
 
 class FrameTemplate:
@@ -29,15 +29,20 @@ class FrameTemplate:
     def write(self, fixed: bytes, tail: bytes = b"") -> bytes:
         """Return a frame with these fields. The frame's CRC does not cover `tail`, which has its own checksum."""
         summed = _LENGTH.pack(self.body + len(fixed) + len(tail)) + self._common + fixed
-        return b"".join((self._preamble, CRC.pack(zlib.crc32(summed, self._crc)), summed, tail))
+        return _PREAMBLE_AND_CRC.pack(self._preamble, zlib.crc32(summed, self._crc)) + summed + tail
+
+    def read(self, frame: bytes) -> bytes | None:
+        """Return the fields of an intact frame that has this header and no tail, or else None."""
+        start = _START.pack(self._preamble, zlib.crc32(frame[CRC_END:], self._crc), len(frame))
+        return frame[self.body :] if frame.startswith(start + self._common) else None
 
     def is_intact(self, frame: bytes, end: int) -> bool:
         """Return whether the length, version and checksum of `frame` are valid. The checksum covers the frame up to
         offset `end`. The frame must have this template's header."""
-        crc, length = _CRC_AND_LENGTH.unpack_from(frame, CRC_START)
+        preamble, crc, length = _START.unpack_from(frame)
         return (
             length == len(frame) >= end
-            and frame[:CRC_START] == self._preamble
+            and preamble == self._preamble
             and zlib.crc32(frame[CRC_END:end], self._crc) == crc
         )
 

@@ -80,6 +80,11 @@ def is_open(block: LockBlock | None) -> bool:
     return block is not None and block in _bucket(block.lock)
 
 
+def may_have_any(lock: tuple[object, str]) -> bool:
+    """Return False if a lock certainly has no open block. This is much cheaper than `of_lock`."""
+    return bool(_open.get(hash(lock) % _BUCKETS))
+
+
 def of_lock(lock: tuple[object, str]) -> list[LockBlock]:
     """Return the open blocks of a lock across all handles, excluding blocks inherited from a parent process."""
     return [block for block in _bucket(lock).copy() if block.lock == lock and block.pid == os.getpid()]
@@ -103,7 +108,7 @@ def held_on_this_event_loop(lock: tuple[object, str]) -> list[Any]:
 
     These blocks cannot end while the caller is blocking that event loop.
     """
-    found = in_tasks.get(lock) if in_tasks else None
+    found = in_tasks.get(lock)
     return [block.hold for block in found[:] if block.is_on_this_event_loop()] if found else []
 
 

@@ -166,8 +166,11 @@ class Lock:
             raise ConfigurationError(
                 f"The lock name {name!r} is invalid. The prefix {ELECTION!r} is reserved for elections."
             )
-        check_number("permits", permits, 1, commands.PERMITS_MAX)
-        check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
+        # Most calls create a handle, so the defaults skip their checks.
+        if type(permits) is not int or permits != 1:
+            check_number("permits", permits, 1, commands.PERMITS_MAX)
+        if type(priority) is not int or priority:
+            check_number("priority", priority, -commands.PRIORITY_MAX, commands.PRIORITY_MAX)
         if shared and permits != 1:
             raise ConfigurationError(f"shared=True and permits={permits} cannot be combined. Use only one of them.")
         if cached and (permits != 1 or ttl is not None):
@@ -175,7 +178,9 @@ class Lock:
                 "cached=True cannot be combined with permits or ttl, because the group must assign each slot and start "
                 "each TTL. Remove one of the options."
             )
-        lock_delay, ttl, timeout = check_delay(lock_delay), check_ttl(ttl), in_seconds(timeout)
+        lock_delay = check_delay(lock_delay)
+        ttl = check_ttl(ttl)
+        timeout = in_seconds(timeout)
         timeout_seconds(timeout, 0.0)
         self.name = name
         self.shared = bool(shared)
@@ -231,7 +236,7 @@ class Lock:
         return self._acquire(Acquisition(self, blocking, in_seconds(timeout), ref(threading.current_thread())))
 
     def _acquire(self, acquisition: Acquisition) -> Hold | None:
-        if acquisition.waits_forever:
+        if acquisition.waits_forever and blocks.in_tasks:
             self._check_event_loop()
         try:
             run(guarded(self._caller, acquisition.steps(lambda loop: loop.waiter(), self._is_nested)))
@@ -270,7 +275,8 @@ class Lock:
         attach(self, caller, block)
         acquisition = Acquisition(self, True, self.timeout, None, in_block=True)
         try:
-            self._check_not_reentered()
+            if blocks.may_have_any(self._key):
+                self._check_not_reentered()
             blocks.add(block, is_released)
             hold = self._acquire(acquisition)
             if hold is None:
@@ -321,20 +327,6 @@ class Lock:
         return f"<coord.Lock {self.name!r}, {'held' if hold is not None and is_held(hold) else 'not held'}>"
 
     # -- internal
-
-    def _begin(self, blocking: bool, timeout: float | None) -> tuple[bool, float]:
-        """Validate the arguments of `acquire`. Return whether to queue, and the total timeout in seconds."""
-        seconds = timeout_seconds(timeout, self._caller.default_timeout)
-        if not blocking and timeout != -1:
-            raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
-        if self._may_be_reserved:
-            warn_if_reserved(self._caller, "lock", self.name)
-        waits = bool(blocking) and seconds != 0
-        if not self._caller.is_deferred:
-            self._caller.running_loop().check()
-        if waits and seconds == FOREVER:
-            self._check_not_inside()
-        return waits, seconds if waits else self._caller.default_timeout
 
     def _new_hold(self, loop: Loop, notify: Callable[[Any], None], wait: bool) -> Hold:
         """Create the `Hold` for a new request, without sending the request."""
@@ -469,10 +461,26 @@ class Acquisition:
         user: a weak reference to the requesting thread or task, or None if the caller has ruled out re-entry.
         in_block: true for a `with` statement, which waits while another block uses the handle.
         """
-        self._lock, self._user, self._in_block = lock, user, in_block
-        #: `seconds` is the timeout of the whole call.
-        self._waits, self.seconds = lock._begin(blocking, timeout)
+        caller = lock._caller
+        seconds = timeout_seconds(timeout, caller.default_timeout)
+        if not blocking and timeout != -1:
+            raise ValueError(f"Cannot set timeout={timeout!r} with blocking=False.")
+        if lock._may_be_reserved:
+            warn_if_reserved(caller, "lock", lock.name)
+        self._lock = lock
+        self._user = user
+        self._in_block = in_block
+        #: Whether the request joins the lock's queue.
+        self._waits = bool(blocking) and seconds != 0
+        #: The timeout of the whole call.
+        self.seconds = seconds if self._waits else caller.default_timeout
         self.waits_forever = self.seconds == FOREVER
+        #: None if the coordinator has yet to start.
+        self._loop = None if caller.is_deferred else caller.running_loop()
+        if self._loop is not None:
+            self._loop.check()
+        if self._waits and self.waits_forever and blocks.may_have_any(lock._key):
+            lock._check_not_inside()
         #: Whether a single attempt fails immediately while the group is known to have no quorum.
         self.fails_fast = True
         #: The hold being acquired. After the last step it is held, or is None if it was not granted in time.
@@ -490,9 +498,10 @@ class Acquisition:
         lock = self._lock
         caller = lock._caller
         seconds = self.seconds
-        if caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
-            return
-        loop = caller.running_loop()
+        if (loop := self._loop) is None:
+            if caller.is_deferred and (seconds := (yield partial(self._await_start, clock() + seconds))) is None:
+                return
+            loop = caller.running_loop()
         deadline = loop.clock() + seconds
         if not loop.engine.own.is_open and caller.view.is_ready():
             yield partial(caller.await_session, min(deadline, loop.clock() + caller.default_timeout))
@@ -514,8 +523,8 @@ class Acquisition:
             self.cancel()
             if not is_in_time:
                 return
-        # Another thread or task may have used the handle until now.
-        lock._keep(hold, self._user)
+        if lock._hold is not hold:  # another thread or task was using the handle
+            lock._keep(hold, self._user)
 
     def _new_attempt(self, loop: Loop, new_waiter: Callable[[Loop], W]) -> tuple[Hold, W]:
         """Occupy the handle with a new hold, which either comes from the cache or is ready to be requested."""

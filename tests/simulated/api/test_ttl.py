@@ -150,7 +150,7 @@ MUTANTS = {
         "if own.answered(own.send(own.ttl, now), True) or",
     ),
     "clocks run alike": (overlaps, HoldLease, "_next", " * (1 - 2 * self._drift) - min(0.25, ttl / 40)", ""),
-    "held() waits for the timer": (overlaps, hold_module, "is_held", " and now < hold._request.until", ""),
+    "held() waits for the timer": (overlaps, hold_module, "is_held", "now < request.until", "True"),
     "the group ignores renewals": (overlaps, HoldTtls, "renew", "<= sequence", "== sequence"),
     "a key's renewal only shortens": (early_ends, key_commands, "renew", "TIME_MAX", "row[5]"),
     "a new leader counts from long ago": (

@@ -31,9 +31,15 @@ class FastPath:
         self._replica = replica
         #: Iterations before this time may be fast.
         self.until = -math.inf
-        self._due = -math.inf
+        #: When the next full iteration is due, if there is a fast one before it.
+        self.full_due = -math.inf
         self._lease = replica.own.lease
         self._eventful = 0
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether only routine work has happened since the last full iteration, which found a steady state."""
+        return self.until > -math.inf
 
     def start(self, due: float) -> None:
         """Enable the fast path if the member is in a steady state. `due` is the deadline for the next full loop
@@ -42,7 +48,7 @@ class FastPath:
         core, own, now, heartbeat = replica.core, replica.own, replica.now, replica.options.heartbeat
         has_leader = core.leader is not None and (core.leading is None or core.is_established_leader)
         self.until = now + _FAST_HEARTBEATS * heartbeat if has_leader and own.is_valid else -math.inf
-        self._due = min(due, now + _FULL_HEARTBEATS * heartbeat)
+        self.full_due = min(due, now + _FULL_HEARTBEATS * heartbeat)
         self._lease, self._eventful = own.lease, replica.machine.complex_commands
 
     def stop(self) -> None:
@@ -54,12 +60,12 @@ class FastPath:
         replica = self._replica
         if replica.now >= self.until or replica.own.lease is not self._lease or self._lease.ended:
             return None
-        due, tasks = self._due, replica.leader_tasks
+        due, tasks = self.full_due, replica.leader_tasks
         if tasks is not None:
             if replica.machine.complex_commands != self._eventful:
                 # A command may have started a TTL or a lock-delay.
                 self._eventful = replica.machine.complex_commands
-                self._due = due = min(due, tasks.deadline())
+                self.full_due = due = min(due, tasks.deadline())
             due = min(due, replica.core.deadline())  # commit notices and deferred appends
             if replica.now - self._freshness.fresh_at > replica.options.heartbeat:
                 self._freshness.record_quorum()

@@ -39,15 +39,22 @@ _HOLD_COMMANDS = {
 }
 
 
+def may_skip_syncs(membership: Membership) -> bool:
+    """Return whether a member whose clients all share its kernel may skip the syncs of lock commands (rule 1)."""
+    if not active("unsynced locks", membership.protocol):
+        return False  # rule 9
+    # A member without an address has no peers, and cannot gain any while it runs.
+    return not any(member.address for member in membership.members.values())
+
+
+def has_short_delay(acquire: commands.Command, options: Options) -> bool:
+    """Return whether `holder_wait` allows for the request's lock-delay even if the request is not in the log."""
+    return bool(acquire[fields.ACQUIRE_DELAY] <= options.session_ttl * NANOSECONDS)
+
+
 def needs_sync(persist: Persist, membership: Membership, options: Options) -> bool:
     """Return whether a member whose clients all share its kernel must sync `persist` before it replies (rule 1)."""
-    if not active("unsynced locks", membership.protocol):
-        return True  # rule 9
-    # A member without an address has no peers, and cannot gain any while it runs.
-    for member in membership.members.values():
-        if member.address:
-            return True
-    if persist.hard_state or persist.reset or persist.truncate_from:
+    if not may_skip_syncs(membership) or persist.hard_state or persist.reset or persist.truncate_from:
         return True
     for batch in persist.batches:
         if batch.kind != COMMANDS:
@@ -63,8 +70,7 @@ def _may_be_lost(payload: bytes, options: Options) -> bool:
         kind = commands.kind_of(payload)
         if kind not in _ACQUIRES:
             return kind in _HOLD_COMMANDS
-        # `holder_wait` can allow for a longer lock-delay only if it finds the request in the log.
-        return bool(unpack(payload)[fields.ACQUIRE_DELAY] <= options.session_ttl * NANOSECONDS)
+        return has_short_delay(unpack(payload), options)
     except (commands.BadCommand, IndexError, TypeError):
         return False  # the state machine will reject the command
 

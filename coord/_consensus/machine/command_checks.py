@@ -91,6 +91,9 @@ _COMPARES_OF_VERSION_2 = frozenset((COMPARE_EXISTS, COMPARE_EMPTY, COMPARE_VALUE
 _ARRAYS_MAX = 4 + OPERATIONS_MAX + COMPARES_MAX
 
 
+_ARRAY_LENGTH_MAX = max(OPERATIONS_MAX, COMPARES_MAX)
+
+
 def decode(payload: bytes, version: int = ANY_VERSION) -> Command:
     """Decode `payload` and validate every field. Invalid input raises BadCommand, and never another exception.
 
@@ -139,7 +142,7 @@ def unpack(payload: bytes) -> Command:
         command = msgpack.unpackb(
             payload,
             use_list=False,
-            max_array_len=max(OPERATIONS_MAX, COMPARES_MAX),
+            max_array_len=_ARRAY_LENGTH_MAX,
             max_map_len=0,
             max_ext_len=0,
             list_hook=_counted_arrays() if len(payload) > HARMLESS_BYTES else None,
@@ -421,15 +424,16 @@ def _check_hold(command: Command, length: int) -> None:
     """Validate the fields common to all commands on a held lock: the sender, the lock name, the request and the
     token."""
     _check_sender(command, length)
-    name, request, token, *_ = command[fields.ARGUMENTS :]
+    name, request, token = command[fields.ARGUMENTS : fields.ARGUMENTS + 3]
     _need(is_text(name, LOCK_NAME_BYTES_MAX), "lock name")
-    _need(is_number(request, 1) and is_number(token, 1), "request or token")
+    are_numbers = type(request) is type(token) is int and 0 < request <= SIGNED_MAX and 0 < token <= SIGNED_MAX
+    _need(are_numbers, "request or token")
 
 
 def _check_release(command: Command) -> None:
     _check_hold(command, 8)
-    *_, successor = command
-    _need(type(successor) is str and (not successor or is_text(successor, OWNER_BYTES_MAX)), "successor")
+    if (successor := command[-1]) != "":
+        _need(is_text(successor, OWNER_BYTES_MAX), "successor")
 
 
 def _check_cancel(command: Command) -> None:

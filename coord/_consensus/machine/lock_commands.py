@@ -171,10 +171,9 @@ def _remove(
     """Remove a granted or waiting request for the lock `name`, and grant the lock to the next waiters if possible."""
     lock = table.record(name)
     assert lock is not None, f"session {session.id} has a request for the unknown lock {name!r}"
-    hold, waiting = table.hold(session.id, request), table.waiting(session.id, request)
-    if hold is not None:
+    if (hold := table.hold(session.id, request)) is not None:
         table.remove_hold(lock, hold)
-    elif waiting is not None:
+    elif (waiting := table.waiting(session.id, request)) is not None:
         table.remove_waiting(lock, waiting)
         earlier = lock.timeouts or Timeouts(0, waiting.requested_at, now)
         lock.timeouts = Timeouts(earlier.requests + 1, earlier.first_requested_at, now)

@@ -363,6 +363,10 @@ class LockTable:
             [lock.queue.copy() for lock in locks if lock.queue],
         )
 
+    def drop_events(self) -> None:
+        """Discard the pending request events."""
+        self._events.clear()
+
     def take_events(self) -> list[LockEvent]:
         """Return and clear the pending request events, oldest first."""
         if not self._events:

@@ -186,6 +186,15 @@ class Machine(SharedState):
         self.applied_index = index
         return outcome
 
+    def apply_decoded(self, index: int, time: int, command: Command) -> Outcome:
+        """Like `apply`, for a session's command that `command_checks.decode` has returned."""
+        assert index == self.applied_index + 1, f"entry {index} does not directly follow {self.applied_index}"
+        self.clock.advance(time)
+        self.complex_commands += 1
+        outcome = self._apply_in_session(index, command)
+        self.applied_index = index
+        return outcome
+
     def replay(self, runs: Iterable[tuple[int, int, Iterable[bytes]]]) -> None:
         """Apply a series of entries without returning replies or recording changes. This is twice as fast as `apply`.
 

@@ -75,6 +75,18 @@ class Storage(Protocol):
         """Make the queued writes durable, inline or on the sync thread. Called at the end of each loop iteration."""
         ...
 
+    @property
+    def is_skipping_syncs(self) -> bool:
+        """Whether `append_unsynced` is likely to succeed."""
+        ...
+
+    def append_unsynced(self, batch: Batch, commit: int) -> bool:
+        """Write a batch that needs no sync on the calling thread, and return whether it may be acknowledged.
+
+        All earlier writes must be complete. After False, either nothing was written or the storage has failed.
+        """
+        ...
+
     def record_commit(self, index: int, term: int) -> None:
         """Store soon, without a sync, that the entry at `index` with `term` is committed. Never blocks."""
         ...

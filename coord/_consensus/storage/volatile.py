@@ -28,6 +28,7 @@ class VolatileStorage:
     def __init__(self) -> None:
         self.failure: OSError | None = None
         self.full = False
+        self.is_skipping_syncs = False
         self._durable = self.acceptor_durable = self.acceptor_backlog = 0
         self._stream = StreamEnd()
         self._lock = new_lock()
@@ -40,6 +41,9 @@ class VolatileStorage:
     def write(self, persist: Persist) -> None:
         self._stream.follow(persist)
         self._durable = persist.seq
+
+    def append_unsynced(self, batch: Batch, commit: int) -> bool:
+        return False
 
     def record_commit(self, index: int, term: int) -> None:
         pass

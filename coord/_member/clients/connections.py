@@ -19,6 +19,7 @@ from coord._consensus.wire.client_messages import (
     WatchUpdate,
 )
 from coord._consensus.wire.frame import Identity
+from coord._consensus.wire.inline_frames import KnownHeader
 from coord._member.clients.downlink import Downlink
 from coord._member.clients.inline_calls import PendingInlineCall
 from coord._member.state import ReplicaState
@@ -56,6 +57,8 @@ class AttachedClient:
         "seen_open",
         "session",
         "inline_call",
+        "inline_header",
+        "inline_route",
         "accepted_by_stream",
         "taken_at",
         "unacked_bytes",
@@ -106,6 +109,9 @@ class AttachedClient:
         self.outcomes: list[tuple[int, replies.Reply]] = []
         #: The client's pending inline call.
         self.inline_call: PendingInlineCall | None = None
+        #: The connection and the header of the client's last inline write.
+        self.inline_route = b""
+        self.inline_header: KnownHeader | None = None
         #: The latest config map revision that the client has echoed in a ping.
         self.pinged_revision = 0
         #: The number of the client's pending queries.
@@ -136,6 +142,8 @@ class Connections:
         self.clients: dict[bytes, AttachedClient] = {}
         #: Clients by their attached session. The replies to a session's commands go to `AttachedClient.outcomes`.
         self.sessions: dict[int, AttachedClient] = {}
+        #: The clients of `sessions` by their `inline_route`.
+        self.inline_clients: dict[bytes, AttachedClient] = {}
         #: Counted since the start; see SHED.
         self.shed = dict.fromkeys(SHED, 0)
         replica.counters.clients_shed = self.shed

@@ -60,13 +60,18 @@ class RateLimiter:
         self._bytes = 0
         self._due = float("inf")
 
-    def admit(self, now: float, route: bytes, frame: bytes) -> bool | None:
-        """Return True if the frame may be processed now, False if it was queued, or None if it was dropped."""
+    def admit_now(self, now: float, route: bytes, frame: bytes) -> bool:
+        """Charge for the frame and return True if it may be processed now. Otherwise, the frame is not queued."""
         bucket = self._buckets.get(route)
         if bucket is None:
             bucket = self._buckets[route] = TokenBucket(now)
-        if not bucket.waiting and bucket.take(now, 1 + len(frame) // FRAME_BYTES):
+        return not bucket.waiting and bucket.take(now, 1 + len(frame) // FRAME_BYTES)
+
+    def admit(self, now: float, route: bytes, frame: bytes) -> bool | None:
+        """Return True if the frame may be processed now, False if it was queued, or None if it was dropped."""
+        if self.admit_now(now, route, frame):
             return True
+        bucket = self._buckets[route]
         if len(bucket.waiting) >= WAITING_MAX or self._bytes + len(frame) > WAITING_BYTES_MAX:
             return None
         if not self._waiting:

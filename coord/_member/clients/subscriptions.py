@@ -314,6 +314,10 @@ class SubscriptionService:
         machine = self._replica.machine
         return machine.history.turnover(machine.store.revision)
 
+    def is_observed(self, name: str) -> bool:
+        """Return whether a client observes the lock `name`."""
+        return name in self._by_name
+
     def is_busy(self) -> bool:
         return bool(self._watches or self._locks or self._held)
 

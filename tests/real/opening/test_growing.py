@@ -22,15 +22,30 @@ SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
 #: The startup check ends only through answers.
 LONG_TIMEOUTS = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
-#: An application that evaluates each line of its input, and prints the result.
+#: An application that evaluates each line of its input, and prints the result. Meanwhile, it keeps taking a lock, and
+#: records each token in a file that all machines share.
 WORKER = """
-import sys
+import sys, threading
 import coord
 here = coord.from_env(data_dir="shared")
 here.start()
+stopping = threading.Event()
+tokens = []
+
+def take_locks():
+    while not stopping.is_set():
+        if hold := here.lock("busy").acquire(timeout=1):
+            with hold, open("../tokens", "a") as journal:
+                tokens.append(hold.token)
+                print(tokens[-1], file=journal)
+
+load = threading.Thread(target=take_locks)
+load.start()
 print("started", flush=True)
 for line in sys.stdin:
     print(eval(line), flush=True)
+stopping.set()
+load.join()
 here.stop()
 """
 
@@ -55,10 +70,14 @@ class Worker:
         print(expression, file=self.process.stdin, flush=True)
         return str(self.process.stdout.readline().strip())
 
+    def await_locks(self) -> None:
+        goal = int(self.evaluate("len(tokens)")) + 100
+        until(lambda: int(self.evaluate("len(tokens)")) > goal, "the worker gets the lock")
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 @pytest.mark.slow
-def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
+def test_the_documented_procedure_keeps_the_data_and_the_tokens_under_load(directory: Path) -> None:
     settings, add = blocks(SECTION, "sh")
     port = free_port()
     run_shell(blocks(PAGE, "sh")[0], directory)
@@ -78,6 +97,7 @@ def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
         old = Worker(directory / "node", running)
         old.evaluate('here.config.put("kept", "yes", timeout=60)')
         token = int(old.evaluate('here.lock("before").acquire(timeout=60).token'))
+        old.await_locks()
         # The dangerous order: the new machines start while the first one does not listen yet.
         b, c = deploy("b", 2), deploy("c", 3)
         old.process.communicate(timeout=60)
@@ -87,11 +107,15 @@ def test_the_documented_procedure_keeps_the_data(directory: Path) -> None:
 
         run_shell(local(add), directory / "node")
         until(lambda: b.evaluate("sum(member.voter for member in here.cluster.members())") == "3", "three voters")
+        for worker in first, second, b, c:
+            worker.await_locks()
         for worker in first, second:
             worker.process.communicate(timeout=60)
         for worker in b, c:
             assert worker.evaluate('here.config.get("kept", linearizable=True, timeout=60)') == "yes"
         assert int(c.evaluate('here.lock("after").acquire(timeout=60).token')) > token
+    tokens = list(map(int, (directory / "tokens").read_text().split()))
+    assert tokens == sorted(set(tokens))
 
 
 class Machines:

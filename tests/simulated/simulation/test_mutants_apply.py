@@ -28,6 +28,7 @@ TABLES = {
     "remote.test_steady_load": lambda edit: rewritten([edit]),
     "simulation.mutants": lambda mutant: rewritten(mutant.edits),
     "storage.mutants": applied_to_storage,
+    "unsynced.test_lock_shortcut": lambda edit: rewritten([edit]),
     "unsynced.test_unsynced_locks": lambda row: rewritten([row[0]]),
 }
 

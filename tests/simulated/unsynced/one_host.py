@@ -18,6 +18,8 @@ from unittest import mock
 import coord
 from coord._backends.backup import rollback
 from coord._client.lock_request import GRANTED, HELD, LockRequest
+from coord._client.proposals import Proposal
+from coord._client.remote import inline_calls
 from coord._client.remote.engine import Remote
 from coord._client.remote.member_selector import MemberSelector
 from coord._consensus.machine import commands, replies
@@ -29,6 +31,7 @@ from coord._consensus.storage.offline import open_stopped
 from coord._consensus.storage.unsynced import MARKER
 from coord._consensus.wire.frame import Identity, fingerprint
 from coord._consensus.wire.version import NEWEST
+from coord._features.calls.inline_caller import MAX_WAIT_SECONDS
 from coord._member.replica import Replica
 from coord._member.seeds import Seeds
 from coord._member.unsynced_locks import holder_wait
@@ -116,8 +119,19 @@ class SteppedStorage(DiskStorage):
     def _idle_timeout(self) -> float:
         return 0.0
 
+    def _should_write_inline(self, group: Any) -> bool:
+        return False  # the real choice depends on the real clock
+
     def sync(self) -> None:
         super().sync()
+        self._run_thread()
+
+    def append_unsynced(self, batch: Any, commit: int) -> bool:
+        is_written = super().append_unsynced(batch, commit)
+        self._run_thread()
+        return is_written
+
+    def _run_thread(self) -> None:
         while not self._inbox.empty() and self._work():
             pass
 
@@ -179,7 +193,7 @@ class Member(Process):
         directory = open_directory(
             host.path, group="g", name=name, fingerprint=fingerprint("g", []), mint=host.mint, files=disk
         )
-        self.storage = SteppedStorage(directory, mint=host.mint, fsync="thread", segment_bytes=8192, boot=host.boot)
+        self.storage = SteppedStorage(directory, mint=host.mint, segment_bytes=8192, boot=host.boot)
         known = directory.identity
         peers: dict[str, str] = {}
         self.engine = Replica(
@@ -217,6 +231,42 @@ class Member(Process):
         self.later(IDLE_SECONDS, self._run_periodic_tasks)
 
 
+class InlineConnection(Process):
+    """A worker's second connection, which carries one lock command at a time."""
+
+    def __init__(self, worker: Worker) -> None:
+        super().__init__(worker.host, f"{worker.name}-inline")
+        self._worker = worker
+        self._pending: Proposal | None = None
+        self.host.processes[self.name] = self
+
+    def call(self, maker: Any, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> None:
+        remote = self._worker.engine
+        proposal = remote.numbering.begin(maker, arguments, done, most=9, max_bytes=999, timeout=0, expires_at=math.inf)
+        if self._pending is None and inline_calls.address_for(remote, proposal):
+            self._pending = proposal
+            self.send(ADDRESSES["a"], inline_calls.frame_of(remote, proposal, self.host.now))
+            self._worker.later(MAX_WAIT_SECONDS, partial(self._finish, proposal, b""))
+        else:
+            remote.enqueue([proposal])
+
+    def wake(self, at: float = 0.0) -> None:
+        _, frame = self.frames.pop()
+        self._worker.later(LATENCY, partial(self._finish, self._pending, frame))
+
+    def _finish(self, proposal: Proposal | None, frame: bytes) -> None:
+        if proposal is None or proposal is not self._pending:
+            return
+        self._pending = None
+        remote = self._worker.engine
+        remote.now = self.host.now
+        if answer := inline_calls.answer_in(remote, proposal, frame):
+            remote.numbering.advance()
+            remote.settle_inline(proposal, *answer, shared=False)
+        elif inline_calls.needs_sending(remote, proposal):
+            remote.enqueue([proposal])
+
+
 class Worker(Process):
     """A client. If `is_running` is cleared, it is paused, and relies on its locks until its lease ends."""
 
@@ -233,6 +283,7 @@ class Worker(Process):
             now=host.now,
         )
         self.holds: dict[str, LockRequest] = {}
+        self.inline = InlineConnection(self)
         self.events.append(PeerEvent(UP, ADDRESSES["a"]))
         host.processes[self.name] = self
         host.workers.append(self)
@@ -250,7 +301,12 @@ class Worker(Process):
             self.later(self.host.rng.uniform(0, 0.01), then)
 
         request = LockRequest(name, delay=int(delay * NANOSECONDS), notify=notify, lost=lambda request, why: None)
-        self.engine.requests.acquire(request)
+        requests = self.engine.requests
+        if self.host.has_inline_calls and self.engine.is_settled:
+            requests.begin(request, self.host.now)
+            self.inline.call(request.make, (), partial(requests.answered, request))
+        else:
+            requests.acquire(request)
         self.wake()
 
     def acquire(self, name: str, delay: float = TTL) -> None:
@@ -260,7 +316,12 @@ class Worker(Process):
     def release(self, name: str) -> None:
         hold = self.holds.pop(name, None)
         if hold is not None and hold.state == HELD:
-            self.engine.requests.release(hold, lambda reply: None)
+            requests = self.engine.requests
+            if self.host.has_inline_calls and self.engine.is_settled:
+                requests.expect_release(hold, lambda reply: None)
+                self.inline.call(hold.make_release, (name, hold.id, hold.token, ""), partial(requests.released, hold))
+            else:
+                requests.release(hold, lambda reply: None)
         self.wake()
 
     def put(self) -> None:
@@ -281,7 +342,8 @@ class Worker(Process):
             self.release(name)
         if self.host.rng.random() < 0.05:
             self.put()
-        self.request(self.host.rng.choice("xy"), then=self.work)
+        request = partial(self.request, self.host.rng.choice("xy"), then=self.work)
+        self.later(self.host.rng.choice([0, 4 * LATENCY]), request)  # only a settled client makes inline calls
 
 
 class Host:
@@ -291,6 +353,8 @@ class Host:
         """`path` is a real, empty directory for the record of a restore. `version` is the workers' newest protocol."""
         self.path = path
         self.version = version
+        #: Whether workers send lock commands inline, which lets the member take its shortcut.
+        self.has_inline_calls = True
         self.rng = random.Random(seed)
         self.timeline = Timeline()
         self.disk = PageCache()

@@ -14,6 +14,7 @@ from coord._consensus.storage.unsynced import UnsyncedMarker
 from coord._consensus.storage.wal import WriteAheadLog
 from coord._member import unsynced_locks
 from coord._member.clients.session_reports import SessionReports
+from coord._member.lock_shortcut import LockShortcut
 from simulation.rewrite import Edit, rewritten
 from unsynced.one_host import ADDRESSES, TTL, Host, Member, PageCache, Violation, Worker, require
 
@@ -198,7 +199,8 @@ def group_gains_a_member(host):
     host.lose_power()
 
 
-_NEEDS_SYNC = partial(Edit, unsynced_locks, "needs_sync")
+_MAY_SKIP = partial(Edit, unsynced_locks, "may_skip_syncs")
+_APPEND = partial(Edit, DiskStorage, "append_unsynced")
 _MAY_BE_LOST = partial(Edit, unsynced_locks, "_may_be_lost")
 _REPAIR = partial(Edit, unsynced_locks, "repair_tail")
 _INSPECT = partial(Edit, UnsyncedMarker, "inspect")
@@ -210,9 +212,12 @@ MUTANTS = {
         Edit(WriteAheadLog, "commit", "_mark_unsynced and not self.has_unsynced", "_mark_unsynced"),
         power_fails_after_a_put,
     ),
-    "1: no address": (_NEEDS_SYNC("if member.address", "if False"), group_gains_a_member),
-    "1: no long delay": (_MAY_BE_LOST("options.session_ttl", "60"), power_fails_during_a_hold_with_a_long_delay),
-    "2: limit": (Edit(DiskStorage, "_skips_sync", " and is_within_limit", ""), power_fails_after_many_pairs),
+    "1: no address": (_MAY_SKIP("any(member.address", "any(False"), group_gains_a_member),
+    "1: no long delay": (
+        Edit(unsynced_locks, "has_short_delay", "options.session_ttl", "60"),
+        power_fails_during_a_hold_with_a_long_delay,
+    ),
+    "2: limit": (Edit(DiskStorage, "_may_skip_sync", " and is_within_limit", ""), power_fails_after_many_pairs),
     "3: durable marker": (
         Edit(UnsyncedMarker, "set", "self._files.sync_directory(self._directory.path)", "pass"),
         power_fails_as_soon_as_syncs_are_skipped,
@@ -239,14 +244,25 @@ MUTANTS = {
         Edit(DiskStorage, "_unlock", "if self._has_unrecorded_loss", "if False"),
         sync_fails_and_cannot_be_recorded,
     ),
-    "9: protocol": (_NEEDS_SYNC("membership.protocol", "6"), power_fails_under_workers_of_0_4_0),
+    "9: protocol": (_MAY_SKIP("membership.protocol", "6"), power_fails_under_workers_of_0_4_0),
     "10: detection": (Edit(RollbackDetector, "check", "replica.gaps", "()"), files_are_restored),
     "10: no attach": (Edit(SessionReports, "answer_attach", "self._replica.gaps", "()"), files_are_restored),
+    "shortcut, 1: no long delay": (
+        Edit(LockShortcut, "_accept", "has_short_delay(command, replica.options)", "True"),
+        power_fails_during_a_hold_with_a_long_delay,
+    ),
+    "shortcut, 2: limit": (_APPEND("self._may_skip_sync(batch.last)", "True"), power_fails_after_many_pairs),
+    "shortcut, 7: last index": (
+        _APPEND("not self._flush()", "self._log.flush()"),
+        sync_fails_and_the_member_is_killed,
+    ),
 }
 
 
 @pytest.mark.parametrize("scenario", dict.fromkeys(scenario for _, scenario in MUTANTS.values()))
-def test_the_guarantees_hold(host, scenario):
+@pytest.mark.parametrize("has_inline_calls", [False, True])
+def test_the_guarantees_hold(host, scenario, has_inline_calls):
+    host.has_inline_calls = has_inline_calls
     run(host, scenario)
 
 

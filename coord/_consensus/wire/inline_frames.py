@@ -34,20 +34,20 @@ class KnownHeader:
 
     def read_submit(self, frame: bytes, receiver: Identity) -> tuple[int, bytes] | None:
         """Return the session and the entry of an `InlineSubmit`, or None if the codec must decode the frame."""
-        match self._fields(frame, receiver):
+        match self._unpack_body(frame, receiver):
             case session, entry if type(session) is int and session > 0 and type(entry) is bytes:
                 return session, entry
         return None
 
     def read_reply(self, frame: bytes, receiver: Identity, session: int, sequence: int) -> tuple[int, Reply] | None:
         """Return the log index and the reply of `Replies` that answer only this command, or else None."""
-        match self._fields(frame, receiver):
+        match self._unpack_body(frame, receiver):
             case to_session, index, [(to_sequence, reply)] if to_session == session and to_sequence == sequence:
                 if type(index) is int and 0 <= index <= SIGNED_MAX and is_reply(reply):
                     return index, reply
         return None
 
-    def _fields(self, frame: bytes, receiver: Identity) -> Any:
+    def _unpack_body(self, frame: bytes, receiver: Identity) -> Any:
         if receiver is not self.receiver or len(frame) > _FRAME_BYTES_MAX or not (body := self._template.read(frame)):
             return None
         try:

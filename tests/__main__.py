@@ -13,6 +13,7 @@ from support.checkout import IMPORT_ROOTS, ROOT
 COMMANDS = {
     "full": "all tests, including the slow ones, in parts of at most 30 minutes",
     "repeat": "the real tests that you changed, several times under CPU load",
+    "record-api": "adds the public API of a release to the record that later releases are checked against",
     "conformance": "the public API on every entry point, with a matrix of the results",
     "macos": "tests without the facilities that macOS lacks",
     "wine": "tests on a Windows Python under Wine",
@@ -51,6 +52,7 @@ _MODULES = {
     "full": "support.full_suite",
     "repeat": "support.repeat",
     "new-seeds": "support.new_seeds",
+    "record-api": "released.api",
     "macos": "support.other_systems.macos",
     "wine": "support.other_systems.wine",
     "sharded": "campaigns.shards",

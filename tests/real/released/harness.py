@@ -1,0 +1,147 @@
+"""Starts members and clients on the stored data, and compares their state with the recorded state."""
+
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, closing
+from datetime import datetime, timezone
+from functools import cached_property
+from pathlib import Path
+from subprocess import PIPE
+
+import pytest
+
+from campaigns.faults.network import Namespaces, namespaces_allowed
+from cli.harness import environment, run
+from support.waiting import LONG_WAIT, MAX_WAIT, until
+
+STORED = Path(__file__).with_name("stored")
+
+
+def load(name):
+    return json.loads((STORED / f"{name}.json").read_bytes())
+
+
+def needs_clock(start, end):
+    """Return a mark that skips a test outside the period, in UTC, for which its stored due times and ttls hold."""
+    now = datetime.now(timezone.utc).isoformat(" ")
+    reason = f"platform: the stored data needs a clock between {start} and {end} (UTC)"
+    return pytest.mark.skipif(not start <= now < end, reason=reason)
+
+
+class Member:
+    """A process that runs member.py."""
+
+    def __init__(self, process):
+        self._process = process
+
+    def ask(self, expression):
+        print(expression, file=self._process.stdin, flush=True)
+        line = self._process.stdout.readline()
+        assert line, "the process has exited"
+        reply = json.loads(line)
+        assert "error" not in reply, f"{expression}\n{reply['error']}"
+        return reply["result"]
+
+    def until(self, expression):
+        until(lambda: self.ask(expression), expression, interval=0.1)
+
+    def next_token(self, lock):
+        return self.ask(f"node.lock({lock!r}).acquire(timeout={LONG_WAIT}).token")
+
+    def is_valid(self, sequencer):
+        return self.ask(f"bool(node.check_sequencer({sequencer!r}))")
+
+    def kill(self):
+        self._process.kill()
+        self._process.wait()
+
+
+class Group(ExitStack):
+    """A temporary directory, and processes that are killed at the end."""
+
+    def __init__(self):
+        super().__init__()
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp")))
+        #: The flags that select the group for a command.
+        self.flags = ["-d", str(self.directory / "a")]
+
+    def unpack(self, number):
+        """Unpack a stored group, and return its recorded state."""
+        self._number = number
+        shutil.unpack_archive(STORED / f"group-v{number}.tar.xz", self.directory, filter="data")
+        return load(f"expected-v{number}")
+
+    def start(self, name, names="abc"):
+        """Start a member at its stored address."""
+        first_port = 17411 if self._number == 1 else 25411
+        peers = {each: f"tcp://127.0.0.1:{first_port + 'abcd'.index(each)}" for each in names}
+        is_elastic = self._number in (3, 5)
+        links = {"seeds": [peers[each] for each in "abc"], "voters": 3} if is_elastic else {"peers": peers}
+        options = {"snapshot_entries": 500, "wal_segment_bytes": 1 << 20 if self._number == 1 else 64 << 10}
+        if self._number == 5:  # an elastic group limits its clients' session_ttl to its own
+            options["session_ttl"] = 300
+        return self._spawn(
+            "Node", self._namespace, name=name, data_dir=name, bind=peers[name], options=options, **links
+        )
+
+    def start_all(self, names="abc"):
+        members = [self.start(name, names) for name in names]
+        for member in members:
+            member.ask("'started'")
+        return members
+
+    def open(self):
+        """Start the only member of a group on one machine."""
+        member = self._spawn("open", data_dir="a", timeout=MAX_WAIT)
+        member.ask("'started'")
+        return member
+
+    def connect(self, address, session_ttl=300):
+        self.flags = ["--endpoints", address, "--group", "released"]
+        return self._spawn(
+            "connect", addresses=address, name="a", timeout=MAX_WAIT, options={"session_ttl": session_ttl}
+        )
+
+    def command(self, *words):
+        """Run a `coord` command, and return its JSON output."""
+        done = run(*words, *self.flags, "-o", "json")
+        assert done.returncode == 0, done.stderr + done.stdout
+        return json.loads(done.stdout)
+
+    @cached_property
+    def _namespace(self):
+        """The command prefix for a private network, because the stored ports may be in use on this machine."""
+        if not namespaces_allowed():
+            pytest.skip("platform: a network namespace needs root, unshare and ip")
+        return self.enter_context(closing(Namespaces("a"))).prefix("a")
+
+    def _spawn(self, entry_point, prefix=(), **arguments):
+        command = [*prefix, sys.executable, Path(__file__).with_name("member.py"), entry_point, json.dumps(arguments)]
+        variables = environment(PYTHONUTF8="1")
+        process = subprocess.Popen(
+            command, cwd=self.directory, env=variables, stdin=PIPE, stdout=PIPE, encoding="utf-8"
+        )
+        self.enter_context(process)
+        self.callback(process.kill)
+        return Member(process)
+
+
+def assert_same(found, wanted):
+    """Compare the values of two dicts by `repr`, which distinguishes 1 from 1.0 and from True."""
+    assert found.keys() == wanted.keys(), f"missing or unexpected: {found.keys() ^ wanted.keys()}"
+    for key, value in wanted.items():
+        assert repr(found[key]) == repr(value), f"{key} is {found[key]!r}, not {value!r}"
+
+
+def covers(found, wanted):
+    """Return whether the values are equal, except that `found` may have new fields."""
+    if isinstance(wanted, dict):
+        return isinstance(found, dict) and all(
+            key in found and covers(found[key], value) for key, value in wanted.items()
+        )
+    if isinstance(wanted, list):
+        return isinstance(found, list) and len(found) == len(wanted) and all(map(covers, found, wanted))
+    return found == wanted

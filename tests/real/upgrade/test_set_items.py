@@ -11,7 +11,7 @@ import pytest
 import coord
 from cli.harness import environment
 from schedules.sets import FUTURE, HOUR, PAST, check_items, item_keys, store_items
-from support.releases import RELEASE_0_5, RELEASE_0_6
+from support.releases import PREVIOUS, RELEASE_0_5, RELEASE_0_6
 from support.waiting import MAX_WAIT
 
 #: After a line of input, runs and withdraws an ordinary schedule with the name of the set. Exits after another line.
@@ -67,7 +67,7 @@ with coord.open(data_dir=sys.argv[1], registry=None, timeout=60.0) as here:
 """
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_6], indirect=True)
+@pytest.mark.parametrize("release", [PREVIOUS, pytest.param(RELEASE_0_6, marks=pytest.mark.slow)], indirect=True)
 def test_a_rollback_keeps_every_item(release, tmp_path):
     here = coord.open(data_dir=tmp_path, registry=None, lazy=True, timeout=MAX_WAIT)
     with here:

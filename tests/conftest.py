@@ -8,6 +8,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from typing import Any, NoReturn
@@ -60,6 +61,9 @@ if "PYTEST_XDIST_WORKER" in os.environ:
     os.environ.pop("PYTHONUTF8", None)
 # The tests may run in a container, where every single-member group would log a warning.
 os.environ["COORD_SINGLE_MACHINE"] = "1"
+# Many tests bind a socket in `tmp_path`. Under the TMPDIR of macOS, its path would exceed the limit of 103 bytes.
+if sys.platform == "darwin":
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -1,17 +1,33 @@
 """`python tests macos [PYTEST ARGUMENT ...]`: runs tests on Linux without the facilities that macOS lacks.
 
 The tests and their child processes have no /proc, no Linux-only functions, and macOS's default of 256 descriptors.
+Their temporary directory has as long a path as on macOS, which leaves little room for the name of a socket.
 The kernel is still Linux, so this tests coord's fallbacks and not macOS. It needs root or user namespaces.
 """
 
 import os
 import resource
+import signal
+import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 #: The README's entry point, the tests that depend most on the system, and the smoke tests of all other entry points.
-_SELECTED = "from_env or platform or fork or test_lock_interrupts or test_asyncio or smoke"
+_SELECTED = "from_env or platform or fork or test_lock_interrupts or test_asyncio or test_constructors or smoke"
 _DEFAULT = ["-n", "2", "-k", _SELECTED, "tests/real/conformance", "tests/real/platform"]
+#: The form of TMPDIR on macOS, where /var is a symbolic link to /private/var.
+_MACOS_TMPDIR = f"/var/folders/xx/{'x' * 30}/T"
+
+
+def _make_long_directory(parent):
+    """Return a value for TMPDIR that is as long as on macOS, both before and after its symbolic link is resolved."""
+    link = Path(f"{parent}/".ljust(len(_MACOS_TMPDIR), "x"))
+    target = Path(parent, "private", link.name)
+    target.mkdir(parents=True)
+    link.symlink_to(target)
+    os.chmod(parent, 0o755)  # root runs PostgreSQL as another user
+    return f"{link}/"
 
 
 def main():
@@ -21,7 +37,11 @@ def main():
     hide_proc = ["sh", "-ec", 'mount -t tmpfs none /proc; exec "$@"', "sh"]
     # Not "python -m pytest", which would import ./coord instead of the installed one.
     pytest = str(Path(sys.executable).with_name("pytest"))
-    os.execvp("unshare", ["unshare", *namespaces, *hide_proc, pytest, *(sys.argv[1:] or _DEFAULT)])
+    # Ctrl-C reaches pytest too, which needs time to stop its servers.
+    signal.signal(signal.SIGINT, lambda number, frame: None)
+    with tempfile.TemporaryDirectory(prefix="coord-", dir="/tmp") as parent:
+        os.environ["TMPDIR"] = _make_long_directory(parent)
+        sys.exit(subprocess.call(["unshare", *namespaces, *hide_proc, pytest, *(sys.argv[1:] or _DEFAULT)]))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,8 @@
-"""Deadlines of config map calls."""
+"""Config map updates that compete with other writers."""
 
 from __future__ import annotations
+
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,3 +24,19 @@ def test_an_update_that_always_conflicts_ends_at_its_deadline() -> None:
         with pytest.raises(coord.Unavailable, match="other writers kept changing it"):
             config.update("k", beaten, timeout=5.0)
         assert config["k"] == 4
+
+
+def test_a_contested_update_succeeds_although_its_lock_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    acquire = Mock(side_effect=coord.QueueFull("The queue is full."))
+    monkeypatch.setattr(coord.Lock, "acquire", acquire)
+    with Group(members=1, virtual=True) as group:
+        config = group.leader().config
+
+        def add_ten(value: int) -> int:
+            if value < 3:
+                config["k"] = value + 1
+            return value + 10
+
+        config["k"] = 0
+        assert config.update("k", add_ten) == config["k"] == 13
+        assert acquire.called

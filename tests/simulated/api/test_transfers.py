@@ -171,3 +171,12 @@ def test_a_job_that_returns_at_a_transfer_gets_a_warning(race, caplog, checks):
     assert export.run().outcome == "ran"
     logs.flush(MAX_WAIT)
     assert ("job 'export' may have returned early, because election 'job'" in caplog.text) == checks
+
+
+def test_a_transfer_during_the_lock_delay_changes_nothing(race):
+    race.kill("a")
+    race.group.wait_until(lambda: list_elections(caller_of(race.group["b"]), "job", 10)[0]["leader"] is None, 60)
+    with pytest.raises(coord.CoordError, match="has no leader at the moment"):
+        race.transfer("b", "c")
+    race.group.run(30)
+    assert race.terms == ["a", "b"]

@@ -150,6 +150,9 @@ class ClientBackend(BaseBackend):
             if os.getpid() == pid:  # a greenlet continues in a forked child, which has its own run
                 self.end_run(GIVE_UP_SECONDS)
             raise
+        self._stop_when_forgotten(loop)
+
+    def _stop_when_forgotten(self, loop: Loop) -> None:
         weakref.finalize(self._caller, _stop_forgotten, weakref.ref(loop)).atexit = False
 
     def end_run(self, timeout: float | None) -> None:

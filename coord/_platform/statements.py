@@ -30,7 +30,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: The instructions with which Python 3.10 to 3.14 look up the exit method of a statement.
+#: The instructions with which Python 3.10 to 3.15 look up the exit method of a statement.
 _LOOKUPS = {opmap.get(name) for name in ("SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
 
 

@@ -18,6 +18,7 @@ import math
 import shutil
 import struct
 import subprocess
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FrameType, TracebackType
 
@@ -237,7 +238,11 @@ class _Watchdog:
     def __init__(self) -> None:
         read, self._write = os.pipe()
         os.set_blocking(self._write, False)
-        self._pid = os.fork()
+        with warnings.catch_warnings():
+            # The watchdog needs no lock that another thread could hold. If warnings are errors, Python 3.15 raises this
+            # one after the fork.
+            warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
+            self._pid = os.fork()
         if self._pid == 0:
             try:
                 _run_watchdog(read)

@@ -230,6 +230,9 @@ class _Backend(ClientBackend):
         super().begin_run(timeout)
         shutdown.unregister(self)  # at exit, a stop would wait for virtual time that no longer advances
 
+    def _stop_when_forgotten(self, loop):
+        """Do nothing, because a simulated client is garbage collected together with its loop."""
+
     def _take_name(self, name):
         self._caller.rename(name, self._process.owner)
 

@@ -33,7 +33,7 @@ if IS_WINDOWS:  # only these tests have been ported
 #: The entry points on which the README's command runs the conformance suite: the README's own, and the forms of
 #: `coord.open` that it does not cover.
 QUICK_ENTRY_POINTS = ("from_env", "helper", "fork", "aio-open")
-#: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on the newest Python,
+#: The tests of servers, forks and exits, which depend most on the interpreter. CI runs them on Python 3.14,
 #: except for the quick tests and those with the marker `oldest`.
 NEWEST = [
     TESTS / "real" / name

@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 from contextlib import ExitStack, closing
 from datetime import datetime, timezone
@@ -71,7 +72,9 @@ class Group(ExitStack):
     def unpack(self, number):
         """Unpack a stored group, and return its recorded state."""
         self._number = number
-        shutil.unpack_archive(STORED / f"group-v{number}.tar.xz", self.directory, filter="data")
+        # Without a filter, some Python versions warn. Debian's 3.11.2 has no filters.
+        options = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
+        shutil.unpack_archive(STORED / f"group-v{number}.tar.xz", self.directory, **options)
         return load(f"expected-v{number}")
 
     def start(self, name, names="abc"):

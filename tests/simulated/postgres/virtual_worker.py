@@ -125,7 +125,7 @@ class Worker:
         """Release the lock, or stop waiting for it."""
         if self.is_alive and self.invariants.holds.pop(request, None):
             self.post(partial(self.engine.requests.release, request, ignore))
-        elif request.take_claim():
+        elif (getattr(request, "take_claim", None) or request.give_up)():  # the name in earlier releases
             self.post(partial(self.engine.requests.abandon, request))
 
     def put(self, key: str, ttl: float = 0.0, size: int = 0) -> list[Any]:

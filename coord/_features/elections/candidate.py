@@ -46,14 +46,10 @@ _log = Log("coord.locks")
 _RESTART_SECONDS = 1.0
 
 #: The candidates that are campaigning or leading, by election name. An empty list means that this process volunteered
-#: and then resigned, so that `leader_only` must not campaign either.
+#: and then resigned, so that `leader_only` must not campaign either. Such entries have no limit, because forgetting one
+#: would silently undo a resignation.
 ELECTIONS: CallerVar[dict[str, list[Candidate]]] = CallerVar(dict, per_run=True)
-#: The elections that this process has resigned from, oldest first. An application may use a new name for each task, so
-#: only the latest keep their empty list in `ELECTIONS`, along with those that have a `leader_only` function.
-_RESIGNED: CallerVar[dict[str, None]] = CallerVar(dict, per_run=True)
-_RESIGNED_MAX = 1000
-LEADER_ONLY_NAMES: CallerVar[set[str]] = CallerVar(set, per_run=False)
-#: Guards the changes of `ELECTIONS` and `_RESIGNED`.
+#: Guards the changes of `ELECTIONS`.
 _registering = forks.ForkGuard()
 
 
@@ -402,8 +398,6 @@ class Candidate(Owner):
                 candidates.remove(self)
             if not candidates and not self._has_volunteered:
                 elections.pop(self.name, None)
-            elif not candidates:
-                _record_resignation(self._caller, self.name)
         finally:
             lock.release()
         self._caller.serving.discard(self)
@@ -441,19 +435,6 @@ class Candidate(Owner):
 
 # ---------------------------------------------------------------------------------------------------------------------
 # The candidates of one coordinator.
-
-
-def _record_resignation(caller: Caller, name: str) -> None:
-    """Add `name` to `_RESIGNED`, and forget the oldest election if there are too many. Requires `_registering`."""
-    resigned = _RESIGNED.get(caller)
-    resigned.pop(name, None)
-    resigned[name] = None
-    if len(resigned) > _RESIGNED_MAX:
-        oldest = next(iter(resigned))
-        del resigned[oldest]
-        elections = ELECTIONS.get(caller)
-        if not elections.get(oldest) and oldest not in LEADER_ONLY_NAMES.get(caller):
-            elections.pop(oldest, None)
 
 
 def candidates_for(caller: Caller, name: str) -> list[Candidate] | None:

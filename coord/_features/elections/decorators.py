@@ -12,7 +12,6 @@ from coord._features.calls.caller import Caller
 from coord._features.checks import check_name
 from coord._features.elections import mistakes
 from coord._features.elections.candidate import (
-    LEADER_ONLY_NAMES,
     Candidate,
     Origin,
     Settings,
@@ -50,7 +49,6 @@ class _LeadershipFinder:
 
     def __init__(self, caller: Caller, name: str, lock_delay: float | None) -> None:
         self._caller = caller
-        LEADER_ONLY_NAMES.get(caller).add(name)
         #: Campaigns if the process has no other candidate.
         self._own = Candidate(caller, name, Origin.LEADER_ONLY, Settings(lock_delay=lock_delay))
         #: The run of the coordinator in which the first call was made, and until when calls wait for the election.

@@ -267,7 +267,7 @@ class ConfigMap(MutableMapping[str, Any]):
 
         `fn` is called again after a concurrent write, so it must have no side effects. Callers that update the same key
         wait in a queue, which prevents starvation. Raises Unavailable if other writers keep changing the key until the
-        timeout expires. A `default` that is a plain list or dict is copied for each call. The key loses its TTL.
+        timeout expires. `default` is not copied, so `fn` must not change it. The key loses its TTL.
         """
         commands.check_key(key)
         check_sync(fn, "update")
@@ -291,7 +291,10 @@ class ConfigMap(MutableMapping[str, Any]):
             update_lock = self._acquire_update_lock(queue, deadline)
         entry = self.entry(key, linearizable=True, timeout=max(0.0, deadline - loop.clock()))
         while True:
-            value = misuse.call_update(fn, misuse.copied_default(default) if entry is None else entry.value, key)
+            if entry is None:
+                value = misuse.call_update_with_default(fn, default, key)
+            else:
+                value = misuse.call_update(fn, entry.value, key)
             revision = ABSENT if entry is None else entry.revision
             left = deadline - loop.clock()
             if left <= 0:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import re
 import sys
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator, suppress
 from contextvars import ContextVar
-from copy import deepcopy
 from inspect import isasyncgenfunction, isgenerator, isgeneratorfunction, ismethod
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -188,14 +188,27 @@ def check_blocking_wait(call: str, subject: str, remedy: str) -> None:
 # The config map.
 
 
-def copied_default(default: Any) -> Any:
-    """Return the default for one attempt of an update, whose function may change it."""
-    if type(default) not in (list, dict):
-        return default
+#: The latest defaults that an update's function has changed. Lists and dicts do not support weak references.
+_changed_defaults: deque[object] = deque(maxlen=16)
+
+
+def call_update_with_default(fn: Callable[[Any], T], default: object, key: str) -> T:
+    """Like `call_update`, for an absent key. The default is not copied, because programs recognize it with `is`."""
+    if not isinstance(default, list | dict):
+        return call_update(fn, default, key)
+    if any(default is changed for changed in _changed_defaults.copy()):
+        warn(
+            "changed default",
+            "The update of %r starts from a default that an earlier call of an update's function has changed. Return "
+            "the new value without changing the old one, as in `lambda items: [*items, item]`.",
+            key,
+        )
+    before = repr(default)
     try:
-        return deepcopy(default)
-    except (TypeError, RuntimeError):  # an item cannot be copied, and need not be storable
-        return default.copy()
+        return call_update(fn, default, key)
+    finally:
+        if repr(default) != before:
+            _changed_defaults.append(default)
 
 
 def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:

@@ -122,11 +122,12 @@ class Register:
         timeout, loop = self._caller.await_start(timeout), self._caller.running_loop()
         deadline, pause = self._caller.deadline(loop, timeout), 0.002
         while True:
-            found, version = self.entry(timeout=max(0.0, deadline - loop.clock())) or (
-                misuse.copied_default(default),
-                0,
-            )
-            value = misuse.call_update(fn, found, self.name)
+            if (entry := self.entry(timeout=max(0.0, deadline - loop.clock()))) is None:
+                version = 0
+                value = misuse.call_update_with_default(fn, default, self.name)
+            else:
+                found, version = entry
+                value = misuse.call_update(fn, found, self.name)
             if (left := deadline - loop.clock()) > 0:
                 with suppress(Conflict):
                     self._call(SET, _encoded(value), version, left, partial(self._updated, value))

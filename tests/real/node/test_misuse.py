@@ -233,11 +233,27 @@ def test_a_pattern_as_a_prefix(here, warnings, method):
 
 
 @pytest.mark.parametrize("kind", ["key", "register"])
-def test_an_update_does_not_change_its_default(here, kind):
-    default = {"hosts": []}
+@pytest.mark.parametrize("is_shared", [True, False])
+@pytest.mark.parametrize("is_changed", [True, False])
+def test_an_update_warns_if_an_earlier_one_has_changed_its_default(here, warnings, kind, is_shared, is_changed):
+    def add(value):
+        if is_changed:
+            value["hosts"].append("a")
+        return value
+
+    shared = {"hosts": []}
+    for name in ("x", "y"):
+        update = functools.partial(here.config.update, name) if kind == "key" else here.register(name).update
+        update(add, default=shared if is_shared else {"hosts": []})
+    expected = [True] if is_shared and is_changed else []
+    assert ["'y' starts from a default" in text for text in warnings()] == expected
+
+
+@pytest.mark.parametrize("kind", ["key", "register"])
+@pytest.mark.parametrize("missing", [[], {}])
+def test_an_update_can_recognize_its_default_by_identity(here, kind, missing):
     update = functools.partial(here.config.update, "x") if kind == "key" else here.register("x").update
-    assert update(lambda value: value["hosts"].append("a") or value, default=default) == {"hosts": ["a"]}
-    assert default == {"hosts": []}
+    assert update(lambda value: value is missing, default=missing) is True
 
 
 def test_a_decorators_own_warning_names_the_applications_file(here):

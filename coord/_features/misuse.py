@@ -194,8 +194,6 @@ _changed_defaults: deque[object] = deque(maxlen=16)
 
 def call_update_with_default(fn: Callable[[Any], T], default: object, key: str) -> T:
     """Like `call_update`, for an absent key. The default is not copied, because programs recognize it with `is`."""
-    if not isinstance(default, list | dict):
-        return call_update(fn, default, key)
     if any(default is changed for changed in _changed_defaults.copy()):
         warn(
             "changed default",
@@ -203,20 +201,20 @@ def call_update_with_default(fn: Callable[[Any], T], default: object, key: str) 
             "the new value without changing the old one, as in `lambda items: [*items, item]`.",
             key,
         )
-    before = repr(default)
+    before = _contents(default)
     try:
         return call_update(fn, default, key)
     finally:
-        if repr(default) != before:
+        if _contents(default) != before:
             _changed_defaults.append(default)
 
 
 def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
     """Return `fn(value)`, for an update of the key or register `key`."""
-    before = repr(value) if isinstance(value, list | dict) else None
+    before = _contents(value)
     result = check_result(fn(value), "update")
     is_same_kind = isinstance(result, dict if isinstance(value, dict) else list | tuple)
-    if not is_same_kind and before is not None and repr(value) != before:
+    if not is_same_kind and _contents(value) != before:
         warn(
             "in place",
             "The update of %r stores %s, because its function changed its argument in place and returned something "
@@ -225,6 +223,14 @@ def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
             None if result is None else f"a value of type {type(result).__name__}",
         )
     return result
+
+
+def _contents(value: object) -> str | None:
+    """Return a text that changes with the contents of a list or dict, or None for other values."""
+    if isinstance(value, list | dict):
+        with suppress(Exception):  # a default can contain any object, and a check must not fail the call
+            return repr(value)
+    return None
 
 
 def warn_about_permanent_key(key: str) -> None:

@@ -113,7 +113,7 @@ class Register:
     ) -> Updated:
         """Atomically set the register to `fn(value)`, and return the new value.
 
-        `fn` receives `default` if the register is empty.
+        `fn` receives `default` if the register is empty. `default` is not copied, so `fn` must not change it.
 
         `fn` is called again after a concurrent write, so it must have no side effects. Raises Unavailable if conflicts
         continue until the timeout.

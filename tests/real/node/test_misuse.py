@@ -256,6 +256,14 @@ def test_an_update_can_recognize_its_default_by_identity(here, kind, missing):
     assert update(lambda value: value is missing, default=missing) is True
 
 
+def test_an_update_accepts_a_default_that_cannot_be_printed(here):
+    class Detached:
+        def __repr__(self):
+            raise LookupError
+
+    assert here.config.update("x", len, default=[Detached()]) == 1
+
+
 def test_a_decorators_own_warning_names_the_applications_file(here):
     with pytest.warns(UserWarning, match="user") as caught:
         here.locked("users/{user}")(lambda user: None)

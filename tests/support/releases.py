@@ -14,7 +14,7 @@ RELEASE_0_4 = "9e52bd75"
 RELEASE_0_5 = "c143d80a"
 RELEASE_0_6 = "5d46b456"
 RELEASE_0_7 = "d8cd1074"
-#: The latest release, to which users must be able to roll back.
+#: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_7
 
 

@@ -234,7 +234,7 @@ class ScheduleCheck:
         return Finding()
 
     def _find_unseen_attempt(self, run: JobInvocation) -> Finding | None:
-        """Restart the wait after another worker's attempt. Its record commits before its failure is announced."""
+        """Restart the wait after any worker's attempt. Its record commits before its failure is announced."""
         if self._seen_tries is None:
             return None
         tries, retry_at = run.retry_delay()

@@ -61,6 +61,12 @@ _FULL_PEERS = 'label_replace(coord_wal_no_room == 1, "peer", "$1", "node", "(.*)
 _SPARES = 'coord_raft_role{role="spare"} == 1'
 _SNAPSHOT_ENTRIES = per_node("coord_raft_snapshot_threshold_entries")
 
+_RESTARTS = "changes(coord_start_timestamp_seconds[15m])"
+#: A rollout of an elastic group replaces its members with new ones, whose start time never changes.
+_IS_NEW = "min_over_time(coord_start_timestamp_seconds[15m]) > bool time() - seconds(15m)"
+#: A deployment can move the Raft leader once for each member that it starts. The limit keeps a crash loop visible.
+_EXPECTED_LEADER_CHANGES = per_group(f"clamp_max({_RESTARTS} + ({_IS_NEW}), 3)")
+
 #: last_over_time keeps the alert pending while a process that the job has crashed cannot be scraped.
 _JOB_FAILURES = per_job(
     "last_over_time(coord_job_consecutive_failures[5m])", "last_over_time(coord_job_last_success_timestamp_seconds[5m])"
@@ -353,11 +359,11 @@ ALERTS = (
         "CoordLeaderFlapping",
         WARNING,
         "0m",
-        "max by (group) (increase(coord_raft_leader_changes_total[15m])) >= 4",
+        f"max by (group) (increase(coord_raft_leader_changes_total[15m])) - {_EXPECTED_LEADER_CHANGES} >= 4",
         f"{_GROUP} changed its Raft leader at least 4 times in 15 minutes.",
-        "Ignore this after deployments, because each restart of the leader's host moves the leadership. Otherwise, "
-        "check coord_loop_lag_seconds and coord_wal_fsync_seconds for an overloaded process or disk.",
-        details="Two rolling restarts can trigger this alert.",
+        "Check whether members keep restarting, and check coord_loop_lag_seconds and coord_wal_fsync_seconds for an "
+        "overloaded process or disk.",
+        details="To allow for deployments, one change is ignored for each start of a member, up to three per member.",
     ),
     Alert(
         "CoordLoopStarved",

@@ -97,6 +97,7 @@ def _member(name: str) -> dict[str, str]:
         f"coord_raft_snapshot_threshold_entries{{{own}}}": steady(10_000),
         f"coord_raft_log_entries{{{own}}}": steady(15_000),
         f"coord_raft_leader_changes_total{{{own}}}": steady(1),
+        f"coord_start_timestamp_seconds{{{own}}}": steady(0),
         f"coord_raft_commit_index{{{own}}}": rising(600),
         f"coord_raft_applied_index{{{own}}}": rising(600),
         f"coord_txn_in_doubt_seconds{{{own}}}": steady(0),

@@ -219,6 +219,24 @@ SCENARIOS = {
         silent(*NODES) | {of("coord_raft_has_leader", "a"): "0 stale " * 22},
         "CoordNoLeader",
     ),
+    "two rolling restarts move the Raft leader six times": (
+        all_of("coord_raft_leader_changes_total", "0x30 3x3 6x10")
+        | all_of("coord_start_timestamp_seconds", "0x30 1850x3 2090x10"),
+        None,
+    ),
+    "three new members move the Raft leader five times": (
+        all_of("coord_raft_leader_changes_total", "_x31 0x3 5x10")
+        | all_of("coord_start_timestamp_seconds", step(None, 1850, 31)),
+        None,
+    ),
+    "Raft leader keeps changing after a rolling restart": (
+        CASES["CoordLeaderFlapping"] | all_of("coord_start_timestamp_seconds", step(0, 1850, 31)),
+        "CoordLeaderFlapping",
+    ),
+    "each Raft leader crashes": (
+        CASES["CoordLeaderFlapping"] | all_of("coord_start_timestamp_seconds", rising(60)),
+        "CoordLeaderFlapping",
+    ),
     "all nodes restart": (silent(*NODES) | all_of("coord_up", step(1, None, 37), NODES), None),
     "election fails over": (election(step(1, 0, 38)), None),
     "election's leader is not scraped": (without("coord_election_is_leader", "b"), None),

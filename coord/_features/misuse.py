@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 
 from coord._platform.callbacks import check_result, name_of
 from coord._platform.green_threads import is_gevent_patched
+from coord._platform.interrupts import ignoring
 from coord._platform.logs import Log
 from coord._platform.modules import imported
 from coord._platform.threads import LoopFuture
@@ -228,7 +229,7 @@ def call_update(fn: Callable[[Any], T], value: object, key: str) -> T:
 def _contents(value: object) -> str | None:
     """Return a text that changes with the contents of a list or dict, or None for other values."""
     if isinstance(value, list | dict):
-        with suppress(Exception):  # a default can contain any object, and a check must not fail the call
+        with ignoring(Exception):  # a default can contain any object, and a check must not fail the call
             return repr(value)
     return None
 

@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import inspect
+import signal
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, contextmanager, suppress
 
@@ -262,6 +263,23 @@ def test_an_update_accepts_a_default_that_cannot_be_printed(here):
             raise LookupError
 
     assert here.config.update("x", len, default=[Detached()]) == 1
+
+
+def test_an_interrupt_ends_an_update_while_it_checks_its_default(here):
+    class Interrupted:
+        def __repr__(self):
+            signal.raise_signal(signal.SIGINT)
+
+    def time_out(number, frame):
+        raise TimeoutError("soft time limit")
+
+    previous = signal.signal(signal.SIGINT, time_out)
+    try:
+        with pytest.raises(TimeoutError, match="soft time limit"):
+            here.config.update("x", len, default=[Interrupted()])
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert "x" not in here.config
 
 
 def test_a_decorators_own_warning_names_the_applications_file(here):

@@ -96,6 +96,8 @@ class Leadership(Hold):
         self._calls: dict[object, int] = {}
         #: The threads that have been shown the end of the term. coord's own threads check for it too.
         self._shown_to: set[int] = set()
+        #: Whether an `on_lost` callback has been dispatched. It can pass the loss on to any thread.
+        self._has_called_back = False
         self._request.on_overdue = None  # a term ends earlier, as soon as its lease runs out
 
     @property
@@ -144,7 +146,12 @@ class Leadership(Hold):
     # -- internal
 
     def _is_shown_to(self, thread: int) -> bool:
-        return thread in self._shown_to
+        return self._has_called_back or thread in self._shown_to
+
+    def _call_back(self) -> None:
+        if self._callbacks:
+            self._has_called_back = True
+        super()._call_back()
 
     def _on_stopping_seen(self) -> None:
         self._shown_to.add(threading.get_ident())

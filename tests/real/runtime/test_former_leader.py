@@ -153,9 +153,12 @@ def clean_up(here):
     return hold
 
 
-@pytest.mark.parametrize("reason", ["leading", "stopping", "held", "exception", "thread"])
+@pytest.mark.parametrize("reason", ["leading", "stopping", "held", "on_lost", "exception", "thread"])
 def test_cleanup_keeps_waiting(here, reason):
     def work(leadership):
+        own_flag = threading.Event()
+        if reason == "on_lost":
+            leadership.on_lost(lambda reason: own_flag.set())
         if reason != "leading":
             lose(leadership)
         if reason == "exception":
@@ -170,6 +173,7 @@ def test_cleanup_keeps_waiting(here, reason):
         else:
             assert reason != "stopping" or leadership.stopping.wait(MAX_WAIT)
             assert reason != "held" or not leadership.held()
+            assert reason != "on_lost" or own_flag.wait(MAX_WAIT)
             hold = clean_up(here)
             stall(here)
             hold.release()

@@ -15,7 +15,10 @@ from coord.errors import StorageError
 
 _log = Log("coord.wal")
 
-_DISK_FULL = "there is no room for the log (disk full or out of file descriptors). Writes will not be acknowledged."
+_DISK_FULL = (
+    "there is no room for the log (disk full or out of file descriptors). This member cannot store writes, so they "
+    "succeed only if the other members form a majority. Free some space, and the member resumes."
+)
 
 
 class FullDisk:

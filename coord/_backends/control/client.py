@@ -214,10 +214,7 @@ class ControlClient:
 
     def _connect_error(self, error: OSError) -> str:
         why = error.strerror or error
-        remedy = (
-            "Check that your application or `coord node` is running with this directory or address, and that you are "
-            "its user or root."
-        )
+        remedy = "Check that your application or `coord node` is running, and that you are its user or root."
         return f"no node is listening at {self.address.text}: {why}. {remedy}"
 
 

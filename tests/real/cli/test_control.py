@@ -348,7 +348,7 @@ def test_a_node_that_does_not_answer(workdir: Path, monkeypatch: pytest.MonkeyPa
 
 def test_a_missing_socket_is_reported(workdir: Path) -> None:
     with pytest.raises(
-        CommandError, match=r"no node is listening .* or `coord node` is running with this directory or address"
+        CommandError, match=r"no node is listening .* Check that your application or `coord node` is running"
     ):
         ControlClient(control_address(None, str(workdir)))
 

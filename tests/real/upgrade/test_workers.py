@@ -23,7 +23,16 @@ from support.slow import slow
 from support.waiting import until
 
 #: The newest protocol version of each release.
-RELEASES = {"c4cdd0d": 1, "ec146c5": 2, "3cc4c0be": 4, "9e52bd75": 5, "c143d80a": 6, "5d46b456": 6, "d8cd1074": 6}
+RELEASES = {
+    "c4cdd0d": 1,
+    "ec146c5": 2,
+    "3cc4c0be": 4,
+    "9e52bd75": 5,
+    "c143d80a": 6,
+    "5d46b456": 6,
+    "d8cd1074": 6,
+    "19394dff": 6,
+}
 OPTIONS = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_timeout=60.0)
 #: Increments a counter for each line of input.
 WORKER = """

@@ -14,8 +14,9 @@ RELEASE_0_4 = "9e52bd75"
 RELEASE_0_5 = "c143d80a"
 RELEASE_0_6 = "5d46b456"
 RELEASE_0_7 = "d8cd1074"
+RELEASE_0_8 = "f04581b5"
 #: The release before the changelog's first section, to which users must be able to roll back.
-PREVIOUS = RELEASE_0_7
+PREVIOUS = RELEASE_0_8
 
 
 def unpack(commit: str, parent: Path) -> Path:

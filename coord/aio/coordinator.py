@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta, tzinfo
 from functools import partial
@@ -23,7 +24,7 @@ from coord._features.transactions import three_phase
 from coord._features.work import Wrapper
 from coord._platform.callbacks import is_async, name_of
 from coord._platform.clock import clock
-from coord._platform.event_loops import outcome_of
+from coord._platform.event_loops import Cancellations, outcome_of, this_task
 from coord.aio import election as elections
 from coord.aio import lock as locks
 from coord.aio.bridge import Bridge, spawn
@@ -43,6 +44,12 @@ from coord.aio.transactions import DistributedTransaction, ThreePhaseTransaction
 from coord.options import Options
 
 T = TypeVar("T")
+
+_OWN_CANCELLATION = (
+    "coord cancelled this task during its call of stop(), because the task has entered a block of a lock or election "
+    "that is still open. If that block is in an async generator, close the generator before the stop, for example "
+    "with contextlib.aclosing()."
+)
 
 
 @guesses.only_async_with
@@ -136,10 +143,15 @@ class Coordinator:
         """
         started, timeout = clock(), in_seconds(timeout)
         closing.exempt_enclosing(self._caller)
+        before = Cancellations.of(this_task())
         try:
             await self._bridge.end_work(on_behalf_of_task(self.sync.stop), timeout)
             seconds = coordinators.backend_of(self.sync).stop_seconds if timeout is None else timeout
             await wait_for_recovery(self.transactions, seconds - (clock() - started))
+        except asyncio.CancelledError as error:
+            if sys.version_info >= (3, 11) and Cancellations.of(this_task()).direct > before.direct:
+                error.add_note(_OWN_CANCELLATION)
+            raise
         finally:
             self._bridge.release_threads()
 

@@ -4,8 +4,9 @@ import asyncio
 import functools
 import inspect
 import signal
+import sys
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
 
@@ -286,6 +287,34 @@ def test_a_decorators_own_warning_names_the_applications_file(here):
     with pytest.warns(UserWarning, match="user") as caught:
         here.locked("users/{user}")(lambda user: None)
     assert caught[0].filename == __file__
+
+
+def test_a_wait_in_a_callback_of_an_event_loop_warns(here, warnings, monkeypatch):
+    monkeypatch.delitem(sys.modules, "greenlet", raising=False)
+
+    async def main():
+        asyncio.get_running_loop().call_soon(here.wait, 0.001)
+        await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert ["blocks the event loop" in text for text in warnings()] == [True]
+
+
+def test_a_wait_beside_an_event_loop_in_a_suspended_greenlet_does_not_warn(here, warnings):
+    """Playwright's synchronous API runs its event loop in this way."""
+    greenlet = pytest.importorskip("greenlet")
+    application = greenlet.getcurrent()
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.call_soon(application.switch)
+        dispatcher = greenlet.greenlet(loop.run_forever)
+        dispatcher.switch()
+        try:
+            assert asyncio.get_running_loop() is loop
+            here.wait(0.001)
+        finally:
+            loop.stop()
+            dispatcher.switch()
+    assert warnings() == []
 
 
 def test_errors_show_the_right_spelling(here):

@@ -29,6 +29,7 @@ from coord._features.transactions.records import TransactionStatus
 from coord._features.transactions.registry import Transactions
 from coord._features.transactions.three_phase import ThreePhaseTransaction
 from coord._features.transactions.transaction import DistributedTransaction
+from coord._platform import preloaded as _preloaded  # noqa: F401
 from coord._records.work import Work
 from coord.client import Client, connect
 from coord.cluster import Cluster

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
 _log = Log("coord.host")
 
-#: Held during imports so that forks wait for them. A child could never finish importing a partially imported module.
-_importing = forks.ForkGuard()
 #: Held during writes to `PROMETHEUS_MULTIPROC_DIR`, where coordinators with the same name share their files.
 _mirroring = forks.ForkGuard()
 #: The number of consecutive failures to listen that cause a warning. A process that is exiting keeps its port briefly.
@@ -63,7 +61,7 @@ def load(registry: Registry | Unset | None, address: Address | None) -> bool:
     if registry is None and address is None:
         return False
     try:
-        with _importing.lock:
+        with forks.importing():
             from coord.metrics import collector, multiprocess  # noqa: F401
 
             if address is not None:
@@ -121,7 +119,8 @@ def expose(
     """
     if not load(registry, address):
         return _nothing
-    from coord.metrics import collector, multiprocess, siblings
+    with forks.importing():
+        from coord.metrics import collector, multiprocess, siblings
 
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
@@ -170,7 +169,8 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
     """Return whether `registry` has metrics other than coord's and the defaults of prometheus_client."""
     if registry is None:
         return False
-    from coord.metrics import collector
+    with forks.importing():
+        from coord.metrics import collector
 
     families = (collector.GLOBAL if isinstance(registry, Unset) else registry).collect()
     try:
@@ -180,7 +180,8 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
 
 
 def _serve(address: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> Callable[[], None]:
-    from coord.metrics.http import Server
+    with forks.importing():
+        from coord.metrics.http import Server
 
     try:
         server = Server("" if address.host == "*" else address.host, address.port, health, registry, forks.ForkGuard())

@@ -21,7 +21,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from coord._platform import file_locks, files
+from coord._platform import file_locks, files, forks
 from coord._platform.descriptors import Descriptors
 from coord.metrics.siblings import STALE_SECONDS
 
@@ -50,7 +50,8 @@ def matching(pattern: str) -> list[str]:
 @lru_cache(maxsize=4096)
 def encode_key(family: str, name: str, labels: tuple[str, ...], values: tuple[str, ...], text: str) -> str:
     """Return the key of a series in the files."""
-    from prometheus_client.mmap_dict import mmap_key
+    with forks.importing():
+        from prometheus_client.mmap_dict import mmap_key
 
     return mmap_key(metric_name=family, name=name, labelnames=list(labels), labelvalues=list(values), help_text=text)
 
@@ -132,7 +133,8 @@ def _path(kind: str, id: str) -> Path:
 
 
 def _open(path: Path, *, read_only: bool = False) -> closing[Any]:
-    from prometheus_client.mmap_dict import MmapedDict
+    with forks.importing():
+        from prometheus_client.mmap_dict import MmapedDict
 
     return closing(MmapedDict(str(path), read_mode=read_only))  # type: ignore[no-untyped-call]
 

@@ -13,7 +13,7 @@ import re
 import socket
 from typing import Any, NamedTuple
 
-from coord._platform import files
+from coord._platform import files, forks
 from coord._platform.clock import clock
 from coord._platform.file_locks import try_lock
 from coord._platform.interrupts import reraise_interrupt
@@ -77,8 +77,9 @@ def authenticate(connection: socket.socket, key: bytes, seconds: float, *, is_se
     Raises PermissionError if either proof fails, TimeoutError after `seconds`, or another OSError.
     """
     # Imported here, because the import registers an exit handler.
-    from multiprocessing import AuthenticationError
-    from multiprocessing.connection import answer_challenge, deliver_challenge
+    with forks.importing():
+        from multiprocessing import AuthenticationError
+        from multiprocessing.connection import answer_challenge, deliver_challenge
 
     messages: Any = _Messages(connection, clock() + seconds)
     timeout = connection.gettimeout()

@@ -11,8 +11,6 @@ from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
 from coord.errors import ConfigurationError
 
-#: A fork waits for the import, because a child cannot finish importing a module that its parent has started.
-_importing = forks.ForkGuard()
 _checked: set[str] = set()
 
 
@@ -22,24 +20,23 @@ def loading(backend: Store) -> AbstractContextManager[object]:
     Raises ConfigurationError if the backend's extra is not installed. Raises ImportError if the installed release of
     coord differs from the release that this process imported.
     """
-    forks.install_hooks()
-    with _importing.lock:
-        if backend not in _checked:
-            (_check_urllib3 if backend == "etcd" else _check_psycopg)()
-            _check_release(backend)
-            _checked.add(backend)
-    return _importing.lock  # a generator would keep the lock if an interrupt skipped its end
+    if backend not in _checked:
+        (_check_urllib3 if backend == "etcd" else _check_psycopg)()
+        _check_release(backend)
+        _checked.add(backend)
+    return forks.importing()
 
 
 def _check_psycopg() -> None:
     try:
-        import psycopg  # noqa: F401
+        with forks.importing():
+            import psycopg  # noqa: F401
     except ImportError as error:
         raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'psycopg[binary]'") from error
 
 
 def _check_urllib3() -> None:
-    with suppress(ImportError):
+    with suppress(ImportError), forks.importing():
         from urllib3 import HTTPResponse
 
         if hasattr(HTTPResponse, "read1"):

@@ -16,7 +16,7 @@ from typing import Any, Literal
 import coord.peer_list as peer_list
 from coord._backends.stores import Store, store_of
 from coord._consensus.security.keys import Keys, with_allowed
-from coord._platform import variables
+from coord._platform import forks, variables
 from coord._platform.files import read_bytes
 from coord._platform.passwords import without_passwords
 from coord._platform.paths import expand_path
@@ -281,7 +281,8 @@ _KINDS: dict[type, str] = {bool: "true or false", int: "an integer", str: "a str
 
 def _load_toml(path: str) -> dict[str, Any]:
     if sys.version_info >= (3, 11):
-        import tomllib
+        with forks.importing():
+            import tomllib
 
         try:
             return tomllib.loads(decode_settings(read_bytes(path)))

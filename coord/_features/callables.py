@@ -21,6 +21,9 @@ from typing import Any
 from coord._features import misuse
 from coord._platform.callbacks import check_callable, check_result, check_sync, implementation, is_async, name_of
 
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
 #: The name of a lock or job: a literal string, or a function of the call's arguments.
 Name = str | Callable[..., str]
 
@@ -230,8 +233,6 @@ def signature_of(fn: Callable[..., Any], *, follow_wrapped: bool = True) -> Sign
     """Return the signature of `fn` without evaluating annotations, whose names may only exist for type checkers."""
     try:
         if sys.version_info >= (3, 14):
-            from annotationlib import Format
-
             return signature(fn, follow_wrapped=follow_wrapped, annotation_format=Format.STRING)
         return signature(fn, follow_wrapped=follow_wrapped)
     except ValueError:

@@ -9,6 +9,9 @@ import sys
 
 from coord._platform.ownership import LOCK
 
+if sys.platform != "win32":
+    import pwd
+
 
 def service_user(directory: str) -> int:
     """Return the id of the user that runs the member. A Kubernetes volume belongs to root, but its files do not."""
@@ -25,8 +28,6 @@ def member_may_use(directory: str, name: str, mode: int) -> bool:
         mode |= os.X_OK
     # Root may use every file, so `access` proves nothing about the service's user.
     if sys.platform != "win32" and os.geteuid() == 0 and (user := service_user(directory)):
-        import pwd
-
         try:
             account = pwd.getpwuid(user)
             groups = os.getgrouplist(account.pw_name, account.pw_gid)

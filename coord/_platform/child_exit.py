@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 
+from coord._platform import forks
 from coord._platform.posix import os, signal
 
 _PR_SET_PDEATHSIG = 1
@@ -26,7 +27,8 @@ def parent_exit_hook(parent: int) -> Callable[[], None] | None:
     if not sys.platform.startswith("linux"):
         return None
     try:
-        import ctypes  # optional in some Python builds
+        with forks.importing():
+            import ctypes  # optional in some Python builds
 
         prctl = ctypes.CDLL(None).prctl
     except (ImportError, AttributeError, OSError):

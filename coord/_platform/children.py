@@ -6,6 +6,7 @@ process, and afterwards the nearest subreaper or PID 1 adopts the detached proce
 
 from __future__ import annotations
 
+from coord._platform import forks
 from coord._platform.files import read_bytes
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.posix import os, signal
@@ -32,7 +33,8 @@ def why_noticeable() -> str:
 
 
 def _is_subreaper() -> bool:
-    import ctypes  # optional in some Python builds
+    with forks.importing():
+        import ctypes  # optional in some Python builds
 
     flag, unused = ctypes.c_int(), ctypes.c_ulong()
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(flag), unused, unused, unused):

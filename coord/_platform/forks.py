@@ -4,24 +4,27 @@ A forked child inherits all file descriptors but no background threads, so it cl
 lock that another thread holds during the fork stays locked forever in the child. Each fork therefore first acquires the
 locks that the child needs. This also pauses background threads between loop iterations, when they hold none of the
 application's locks.
+
+Python's lock on a module that is being imported is such a lock too, so imports in functions belong in `importing`.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import repeat
 from operator import methodcaller
 from typing import Generic, Protocol, TypeVar
 
 from coord._platform import gil
-from coord._platform.interrupts import Mutex, acquire_into
+from coord._platform.interrupts import Mutex, acquire_into, call_locked
 from coord._platform.modules import imported
 from coord._platform.mutexes import new_rlock
 
@@ -29,6 +32,8 @@ T = TypeVar("T")
 
 #: Maximum time in seconds that a fork waits for each lock. The thread that holds the lock may be stuck in disk I/O.
 _LOCK_WAIT_SECONDS = 1.0
+#: Seconds that a fork waits for an import that loads no further module. That import may be waiting for the fork.
+_IMPORT_STALL_SECONDS = 5.0
 #: Seconds that `postponed` waits for another thread, which may hang on a disk or be interrupted by a signal handler.
 _POSTPONING_SECONDS = 0.25
 #: Seconds after which a forked child attaches in the background. A child that exits or calls exec sooner starts
@@ -124,6 +129,19 @@ def postponed() -> Iterator[None]:
             lock.release()
 
 
+_imports = ForkGuard()
+_guarded.discard(_imports)  # a fork waits longer for it
+
+
+def importing() -> AbstractContextManager[object]:
+    """Keep other threads from forking during an import, which a child could neither finish nor repeat.
+
+    Put only the import in the block, because all other imports of coord wait for it.
+    """
+    install_hooks()
+    return _imports.lock  # a generator would keep the lock if an interrupt skipped its end
+
+
 def register_at_fork(**hooks: Callable[[], object]) -> None:
     """Call `os.register_at_fork`, if this system can fork."""
     if sys.platform != "win32":
@@ -147,8 +165,6 @@ def install_hooks() -> None:
     if not _hooks_installed:
         # Pre-fork hooks run in reverse order of registration. The hook of `logging` takes a lock that the threads we
         # wait for may need, so it must run after ours, and must therefore be registered first.
-        import logging  # noqa: F401
-
         _hooks_installed = True
         register_at_fork(
             before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child
@@ -178,7 +194,7 @@ def run_missed_hooks() -> None:
 def _reinitialize_interpreter() -> None:
     """Make the calls that the C API requires around a fork. A new thread could otherwise wait forever for the GIL."""
     with suppress(ImportError, AttributeError):
-        from ctypes import pythonapi
+        from ctypes import pythonapi  # no other thread exists here
 
         after_fork_in_child = pythonapi.PyOS_AfterFork_Child
         if sys.version_info >= (3, 13):
@@ -205,9 +221,29 @@ def is_multiprocessing_child() -> bool:
 def _before_fork() -> None:
     if _pid != os.getpid():
         return  # the threads that hold the locks do not exist in this process
+    # An import can take seconds, so wait for it before pausing the background threads. Take its lock only afterwards,
+    # because a thread may need to import while it holds another guard.
+    are_imports_done = _outlast_imports(partial(call_locked, _imports.lock, bool))
     taken = _taken[threading.get_ident()] = []
     for guard in sorted(_guarded.all(), key=lambda guard: isinstance(guard, _StepGuard)):
         acquire_into(taken, guard.lock, _LOCK_WAIT_SECONDS)
+    if are_imports_done:
+        _outlast_imports(partial(acquire_into, taken, _imports.lock))
+
+
+def _outlast_imports(acquire: Callable[[float], bool]) -> bool:
+    """Repeat `acquire(seconds)` for as long as an import makes progress. Warn and return False if the import stalls."""
+    loaded = None
+    while loaded != len(sys.modules):
+        loaded = len(sys.modules)
+        if acquire(_IMPORT_STALL_SECONDS):
+            return True
+    logging.getLogger("coord.host").warning(
+        "A fork has stopped waiting for an import on another thread, which made no progress for %g s. The child may "
+        "hang if it imports the same modules. Fork before coord starts, or outside of import hooks.",
+        _IMPORT_STALL_SECONDS,
+    )
+    return False
 
 
 def _make_parent_hook() -> Callable[[], object]:
@@ -233,7 +269,7 @@ def _after_fork_in_child() -> None:
         _execs = sys._getframe(1).f_globals.get("__name__") == "subprocess"
     _taken.clear()
     gil.forget_all()
-    for guard in _guarded.all():
+    for guard in (*_guarded.all(), _imports):
         guard.lock = new_rlock()
     started = _started.all()
     _started.clear()

@@ -71,11 +71,12 @@ def call_locked(lock: Mutex, function: Callable[[], object], seconds: float) -> 
     return bool(taken)
 
 
-def acquire_into(taken: list[Mutex], lock: Mutex, seconds: float) -> None:
-    """Wait up to `seconds` for `lock`, and append it to `taken` if it was acquired."""
+def acquire_into(taken: list[Mutex], lock: Mutex, seconds: float) -> bool:
+    """Wait up to `seconds` for `lock`, and append it to `taken` if it was acquired. Return whether `taken` has it."""
     acquire = methodcaller("acquire", timeout=seconds) if seconds else methodcaller("acquire", blocking=False)
     # One call of a built-in does both, so no signal handler can run in between.
     taken.extend(filter(acquire, [lock]))
+    return lock in taken
 
 
 def _is_from_handler(error: BaseException) -> bool:

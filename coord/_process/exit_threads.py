@@ -19,6 +19,7 @@ from concurrent.futures import thread as thread_pools
 from contextlib import suppress
 from typing import Any
 
+from coord._platform import forks
 from coord._platform.clock import clock
 from coord._platform.modules import imported
 
@@ -36,7 +37,8 @@ def before_executors_close(hook: Callable[[], None]) -> None:
 def preload_process_pools() -> None:
     """Import process pools, which is impossible during the exit, unless that would reorder the exit handlers."""
     if imported("multiprocessing.util") and not has_process_pools():
-        with suppress(ImportError, RuntimeError):  # this Python has none, or the exit has already started
+        # The import fails if this Python has no process pools, or if the exit has already started.
+        with suppress(ImportError, RuntimeError), forks.importing():
             import concurrent.futures.process  # noqa: F401
 
 

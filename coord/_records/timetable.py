@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import hashlib
 import math
+import os
 import re
+import zoneinfo
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import datetime, timedelta, timezone, tzinfo
 from functools import lru_cache
 from itertools import islice, pairwise
@@ -17,6 +19,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
+from coord._platform import forks
 from coord._platform.interrupts import reraise_interrupt
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
@@ -297,8 +300,11 @@ def _load_zone(tz: object) -> tzinfo:
 
 
 def _find_zone(name: str) -> ZoneInfo | None:
+    # Any other zone is imported from the package tzdata.
+    is_system_zone = any(os.path.isfile(os.path.join(directory, name)) for directory in zoneinfo.TZPATH)
     try:
-        return ZoneInfo(name)
+        with nullcontext() if is_system_zone else forks.importing():
+            return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # the last two: another kind of file, or a directory
         reraise_interrupt(error)
         return None

@@ -14,6 +14,7 @@ from coord._features.fencing.memory import MemoryStore
 from coord._features.fencing.sql import SCHEMA, SqlStore, TokenTable, check_table_name
 from coord._features.fencing.sqlite import TIMEOUT, SqliteConnectionStore, SqliteFileStore
 from coord._features.fencing.store import TokenStore, reject_stale
+from coord._platform import forks
 from coord._platform.strings import plain
 from coord.errors import ConfigurationError
 
@@ -66,7 +67,8 @@ class FenceGuard:
 
         Raises ConfigurationError for an invalid table name, path or timeout. Does no I/O.
         """
-        import sqlite3
+        with forks.importing():
+            import sqlite3
 
         guard = cls()
         if isinstance(database, sqlite3.Connection):

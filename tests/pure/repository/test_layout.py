@@ -219,6 +219,35 @@ def test_every_import_is_a_statement() -> None:
     assert found == {"coord._platform.old_paths": {"import_module"}, "coord.cli.application": {"import_module"}}
 
 
+#: The modules whose functions may import without blocking forks, and the reasons.
+UNGUARDED_IMPORTERS = {
+    "coord": "only the command, whose main thread loads the library",
+    "coord._features.fencing.sqlite": "FenceGuard.sqlite has already imported sqlite3",
+    "coord._platform.forks": "in a new child, which has only one thread",
+    "coord._process.uwsgi": "in uWSGI's master, on the thread that forks",
+    "coord.contrib.asgi": "on the thread of Twisted's reactor",
+    "coord.contrib.django.urls": "on the thread of a request, and the import may load the application's modules",
+}
+
+
+def has_unguarded_import(node: ast.AST, is_in_function: bool = False) -> bool:
+    if isinstance(node, ast.Import | ast.ImportFrom):
+        return is_in_function
+    if isinstance(node, ast.With):
+        managers = [ast.unparse(item.context_expr) for item in node.items]
+        if any(manager.startswith(("forks.importing(", "loading(")) for manager in managers):
+            return False
+    is_in_function |= isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+    return any(has_unguarded_import(child, is_in_function) for child in ast.iter_child_nodes(node))
+
+
+def test_a_function_imports_only_while_forks_are_blocked() -> None:
+    """A child would inherit the import's lock. Commands and the test kit import on their main thread."""
+    exempt = ("coord.cli", "coord.testing")
+    found = {name for name, path in SOURCES.items() if not name.startswith(exempt) and has_unguarded_import(tree(path))}
+    assert found == UNGUARDED_IMPORTERS.keys()
+
+
 def test_no_module_reaches_into_another() -> None:
     """A name that begins with an underscore is its module's own: for others there are functions, or public names."""
     found = {}

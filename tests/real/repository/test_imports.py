@@ -125,7 +125,7 @@ def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> 
 FORK = """
 import os, signal, sys, threading, coord
 from coord._platform import forks
-forks._LOCK_WAIT_SECONDS = 60.0
+forks._IMPORT_STALL_SECONDS = 60.0
 under_way, forking = threading.Event(), threading.Event()
 class Slow:
     def find_spec(name, path=None, target=None):

@@ -199,7 +199,7 @@ def test_import_of_a_backend(monkeypatch):
             pass
 
     for error in interrupt_everywhere(load, WITH_STDLIB):
-        assert is_free(extras._importing.lock), error
+        assert is_free(forks._imports.lock), error
 
 
 def test_an_event_that_the_loop_sets():

@@ -18,6 +18,7 @@ _INDEPENDENT = (
     "tests/real/health/truth/",
     "tests/real/monitoring/test_backend_alerts.py",
     "tests/real/promises/",
+    "tests/real/released/test_programs.py",
     "tests/real/serving/test_servers.py",
     "tests/real/upgrade/test_rollback.py",
     "tests/simulated/exhaustive/",

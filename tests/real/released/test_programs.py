@@ -1,0 +1,82 @@
+"""A release breaks no program: each file in `programs` behaves as it did on the previous release.
+
+"Ordinary programs" in docs/internals/test-suite.md explains how to add a program, and how to handle a difference.
+"""
+
+import ast
+import re
+
+import pytest
+
+from released.behaviour import EXITING, PROGRAMS, missing_modules, observe
+from released.differences import DIFFERENCES
+from released.record import load, observe_release
+from support.releases import PREVIOUS, RELEASE_0_7, RELEASE_0_8
+
+RECORD = load()
+#: Slow for another reason than the grace period.
+LONG_RUNNING = ("correct_long_running_leader",)
+
+
+def expected(name):
+    changed = DIFFERENCES[name].fields if name in DIFFERENCES else {}
+    return RECORD.programs[name]._replace(**changed)
+
+
+def parameter(name):
+    is_slow = name in LONG_RUNNING or expected(name).used_grace_period
+    return pytest.param(name, marks=[pytest.mark.slow] if is_slow else [])
+
+
+def require_modules(name):
+    if missing := missing_modules(name):
+        pytest.skip(f"needs {', '.join(missing)}")
+
+
+@pytest.mark.parametrize("name", [parameter(name) for name in PROGRAMS if name in RECORD.programs])
+def test_a_program_behaves_as_on_the_previous_release(name):
+    require_modules(name)
+    assert observe(name)._asdict() == expected(name)._asdict(), "see tests/real/released/differences.py"
+
+
+def test_the_record_has_every_program_on_the_previous_release():
+    assert RECORD.release == PREVIOUS, f"run `python tests record-programs {PREVIOUS}`"
+    assert RECORD.programs.keys() == PROGRAMS.keys(), f"run `python tests record-programs {PREVIOUS}`"
+
+
+def test_each_listed_difference_has_a_reason_and_differs_from_the_record():
+    for name, (reason, fields) in DIFFERENCES.items():
+        assert name in RECORD.programs and reason and fields, name
+        for field, value in fields.items():
+            assert getattr(RECORD.programs[name], field) != value, f"remove {field} from the entry of {name}"
+
+
+def test_each_program_reaches_its_exit_and_ends():
+    """A program with a typo would otherwise fail in the same way on both releases, and pass."""
+    for name in RECORD.programs:
+        assert EXITING in expected(name).output and expected(name).exit_code is not None, name
+
+
+def test_the_record_shows_warnings_for_each_mistake_and_none_for_correct_programs():
+    for name in RECORD.programs:
+        if name.startswith(("mistake_", "correct_")):
+            assert bool(expected(name).warnings) == name.startswith("mistake_"), name
+
+
+def test_the_programs_have_a_docstring_and_use_no_private_name():
+    for name, path in PROGRAMS.items():
+        source = path.read_text()
+        assert ast.get_docstring(ast.parse(source)), name
+        assert not re.search(r"(\.|import )_[a-z]", source), name
+
+
+@pytest.mark.slow
+def test_the_comparison_finds_the_regressions_of_0_8_0(tmp_path_factory):
+    names = ["async_generator_break", "async_generator_consumer_cancelled", "correct_playwright_leader"]
+    require_modules("correct_playwright_leader")
+    before = observe_release(RELEASE_0_7, names, tmp_path_factory.getbasetemp())
+    after = observe_release(RELEASE_0_8, names, tmp_path_factory.getbasetemp())
+    crash, wait, warning = ((before[name], after[name]) for name in names)
+    assert [one.exit_code for one in crash] == [0, 1]
+    assert [one.used_grace_period for one in wait] == [False, True]
+    assert [one.warnings for one in warning] == [[], ["coord.usage WARNING"]]

@@ -18,7 +18,7 @@ from coord._platform.interrupts import reraise_interrupt
 from coord._platform.logs import Log
 from coord._platform.mutexes import new_rlock
 from coord.errors import ConfigurationError
-from coord.metrics import multiprocess_files
+from coord.metrics import multiprocess_files, siblings
 from coord.metrics.default_registry import Unset
 from coord.transports.address import Address, parse_bind
 
@@ -61,10 +61,10 @@ def load(registry: Registry | Unset | None, address: Address | None) -> bool:
     if registry is None and address is None:
         return False
     try:
-        with forks.importing():
+        with forks.importing("coord.metrics.collector", "coord.metrics.multiprocess"):
             from coord.metrics import collector, multiprocess  # noqa: F401
-
-            if address is not None:
+        if address is not None:
+            with forks.importing("coord.metrics.http"):
                 from coord.metrics import http  # noqa: F401
     except (ImportError, OSError) as error:
         reraise_interrupt(error)
@@ -119,8 +119,8 @@ def expose(
     """
     if not load(registry, address):
         return _nothing
-    with forks.importing():
-        from coord.metrics import collector, multiprocess, siblings
+    with forks.importing("coord.metrics.collector", "coord.metrics.multiprocess"):
+        from coord.metrics import collector, multiprocess
 
     wanted = collector.Registry() if registry is None else registry
     chosen = collector.GLOBAL if isinstance(wanted, Unset) else wanted
@@ -169,7 +169,7 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
     """Return whether `registry` has metrics other than coord's and the defaults of prometheus_client."""
     if registry is None:
         return False
-    with forks.importing():
+    with forks.importing("coord.metrics.collector"):
         from coord.metrics import collector
 
     families = (collector.GLOBAL if isinstance(registry, Unset) else registry).collect()
@@ -180,7 +180,7 @@ def has_application_metrics(registry: Registry | Unset | None) -> bool:
 
 
 def _serve(address: Address, health: Health, registry: Registry, unexport: Callable[[], None]) -> Callable[[], None]:
-    with forks.importing():
+    with forks.importing("coord.metrics.http"):
         from coord.metrics.http import Server
 
     try:

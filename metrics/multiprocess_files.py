@@ -50,7 +50,7 @@ def matching(pattern: str) -> list[str]:
 @lru_cache(maxsize=4096)
 def encode_key(family: str, name: str, labels: tuple[str, ...], values: tuple[str, ...], text: str) -> str:
     """Return the key of a series in the files."""
-    with forks.importing():
+    with forks.importing("prometheus_client.mmap_dict"):
         from prometheus_client.mmap_dict import mmap_key
 
     return mmap_key(metric_name=family, name=name, labelnames=list(labels), labelvalues=list(values), help_text=text)
@@ -133,7 +133,7 @@ def _path(kind: str, id: str) -> Path:
 
 
 def _open(path: Path, *, read_only: bool = False) -> closing[Any]:
-    with forks.importing():
+    with forks.importing("prometheus_client.mmap_dict"):
         from prometheus_client.mmap_dict import MmapedDict
 
     return closing(MmapedDict(str(path), read_mode=read_only))  # type: ignore[no-untyped-call]

@@ -77,7 +77,7 @@ def authenticate(connection: socket.socket, key: bytes, seconds: float, *, is_se
     Raises PermissionError if either proof fails, TimeoutError after `seconds`, or another OSError.
     """
     # Imported here, because the import registers an exit handler.
-    with forks.importing():
+    with forks.importing("multiprocessing.connection"):
         from multiprocessing import AuthenticationError
         from multiprocessing.connection import answer_challenge, deliver_challenge
 

@@ -20,6 +20,7 @@ def loading(backend: Store) -> AbstractContextManager[object]:
     Raises ConfigurationError if the backend's extra is not installed. Raises ImportError if the installed release of
     coord differs from the release that this process imported.
     """
+    forks.install_hooks()
     if backend not in _checked:
         (_check_urllib3 if backend == "etcd" else _check_psycopg)()
         _check_release(backend)
@@ -29,14 +30,14 @@ def loading(backend: Store) -> AbstractContextManager[object]:
 
 def _check_psycopg() -> None:
     try:
-        with forks.importing():
+        with forks.importing("psycopg"):
             import psycopg  # noqa: F401
     except ImportError as error:
         raise ConfigurationError("The PostgreSQL backend needs psycopg 3: pip install 'psycopg[binary]'") from error
 
 
 def _check_urllib3() -> None:
-    with suppress(ImportError), forks.importing():
+    with suppress(ImportError), forks.importing("urllib3"):
         from urllib3 import HTTPResponse
 
         if hasattr(HTTPResponse, "read1"):

@@ -281,7 +281,7 @@ _KINDS: dict[type, str] = {bool: "true or false", int: "an integer", str: "a str
 
 def _load_toml(path: str) -> dict[str, Any]:
     if sys.version_info >= (3, 11):
-        with forks.importing():
+        with forks.importing("tomllib"):
             import tomllib
 
         try:

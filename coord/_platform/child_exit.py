@@ -27,7 +27,7 @@ def parent_exit_hook(parent: int) -> Callable[[], None] | None:
     if not sys.platform.startswith("linux"):
         return None
     try:
-        with forks.importing():
+        with forks.importing("ctypes"):
             import ctypes  # optional in some Python builds
 
         prctl = ctypes.CDLL(None).prctl

@@ -33,7 +33,7 @@ def why_noticeable() -> str:
 
 
 def _is_subreaper() -> bool:
-    with forks.importing():
+    with forks.importing("ctypes"):
         import ctypes  # optional in some Python builds
 
     flag, unused = ctypes.c_int(), ctypes.c_ulong()

@@ -17,7 +17,7 @@ import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import repeat
 from operator import methodcaller
@@ -133,12 +133,17 @@ _imports = ForkGuard()
 _guarded.discard(_imports)  # a fork waits longer for it
 
 
-def importing() -> AbstractContextManager[object]:
+def importing(*modules: str) -> AbstractContextManager[object]:
     """Keep other threads from forking during an import, which a child could neither finish nor repeat.
 
-    Put only the import in the block, because all other imports of coord wait for it.
+    Put only the import in the block, because coord's other imports wait for it.
+
+    modules: the modules that the block imports. Once they are loaded, the block waits for nothing, so it cannot stall a
+        background loop.
     """
-    install_hooks()
+    # Without the hooks, coord has no threads yet, and a child would not replace the lock.
+    if not _hooks_installed or (modules and all(map(imported, modules))):
+        return nullcontext()
     return _imports.lock  # a generator would keep the lock if an interrupt skipped its end
 
 
@@ -223,12 +228,15 @@ def _before_fork() -> None:
         return  # the threads that hold the locks do not exist in this process
     # An import can take seconds, so wait for it before pausing the background threads. Take its lock only afterwards,
     # because a thread may need to import while it holds another guard.
-    are_imports_done = _outlast_imports(partial(call_locked, _imports.lock, bool))
-    taken = _taken[threading.get_ident()] = []
-    for guard in sorted(_guarded.all(), key=lambda guard: isinstance(guard, _StepGuard)):
-        acquire_into(taken, guard.lock, _LOCK_WAIT_SECONDS)
-    if are_imports_done:
-        _outlast_imports(partial(acquire_into, taken, _imports.lock))
+    has_stalled = False
+    try:
+        has_stalled = not _outlast_imports(partial(call_locked, _imports.lock, bool))
+    finally:  # Python forks even if a signal handler raises an exception here
+        taken = _taken[threading.get_ident()] = []
+        for guard in sorted(_guarded.all(), key=lambda guard: isinstance(guard, _StepGuard)):
+            acquire_into(taken, guard.lock, _LOCK_WAIT_SECONDS)
+        if not has_stalled:
+            _outlast_imports(partial(acquire_into, taken, _imports.lock))
 
 
 def _outlast_imports(acquire: Callable[[float], bool]) -> bool:

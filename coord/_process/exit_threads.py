@@ -38,7 +38,7 @@ def preload_process_pools() -> None:
     """Import process pools, which is impossible during the exit, unless that would reorder the exit handlers."""
     if imported("multiprocessing.util") and not has_process_pools():
         # The import fails if this Python has no process pools, or if the exit has already started.
-        with suppress(ImportError, RuntimeError), forks.importing():
+        with suppress(ImportError, RuntimeError), forks.importing("concurrent.futures.process"):
             import concurrent.futures.process  # noqa: F401
 
 

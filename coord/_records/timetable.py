@@ -300,10 +300,11 @@ def _load_zone(tz: object) -> tzinfo:
 
 
 def _find_zone(name: str) -> ZoneInfo | None:
-    # Any other zone is imported from the package tzdata.
     is_system_zone = any(os.path.isfile(os.path.join(directory, name)) for directory in zoneinfo.TZPATH)
+    # zoneinfo imports this package for any other zone.
+    package = ".".join(["tzdata", "zoneinfo", *name.split("/")[:-1]])
     try:
-        with nullcontext() if is_system_zone else forks.importing():
+        with nullcontext() if is_system_zone else forks.importing(package):
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:  # the last two: another kind of file, or a directory
         reraise_interrupt(error)

@@ -46,9 +46,9 @@ from coord.options import Options
 T = TypeVar("T")
 
 _OWN_CANCELLATION = (
-    "coord cancelled this task during its call of stop(), because the task has entered a block of a lock or election "
-    "that is still open. If that block is in an async generator, close the generator before the stop, for example "
-    "with contextlib.aclosing()."
+    "coord cancelled this task during its call of stop(), because the task was working under a lock or a leadership. "
+    "If the task has left an async generator suspended inside such a block, close the generator before the stop, for "
+    "example with contextlib.aclosing()."
 )
 
 

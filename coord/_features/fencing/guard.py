@@ -67,7 +67,7 @@ class FenceGuard:
 
         Raises ConfigurationError for an invalid table name, path or timeout. Does no I/O.
         """
-        with forks.importing():
+        with forks.importing("sqlite3"):
             import sqlite3
 
         guard = cls()

@@ -58,8 +58,9 @@ async def wait_for_signal(here):
     assert await asyncio.to_thread(caller_of(here.sync).loop.closing.wait, MAX_WAIT)
 
 
-def is_free(other):
-    return other.lock("lock").acquire(timeout=0.2) is not None
+def is_held(other):
+    other.config["barrier"] = True  # the member has then applied every earlier release
+    return bool(other.lock("lock").describe().holders)
 
 
 def test_a_break_does_not_cancel_the_task_that_stops(here, other, monkeypatch):
@@ -80,7 +81,7 @@ def test_a_generator_in_a_variable_does_not_cancel_the_task_that_stops(here, oth
         await anext(stream)
         await stop(here)
         await asyncio.sleep(ALLOWANCE)
-        assert not is_free(other)
+        assert is_held(other)
 
     asyncio.run(main())
     assert KEPT in caplog.text
@@ -97,7 +98,7 @@ def test_a_generator_that_was_handed_to_another_task_keeps_its_lock(here, other)
         may_continue = asyncio.Event()
         consumer = asyncio.create_task(consume(stream, may_continue))
         await stop(here)
-        assert not is_free(other)
+        assert is_held(other)
         may_continue.set()
         with pytest.raises(coord.LockLost):
             await consumer
@@ -122,7 +123,7 @@ def test_a_block_whose_task_did_not_end_normally_gets_a_short_wait_and_keeps_its
         if ending == "cancelled":
             consumer.cancel()
         await stop(here)
-        assert not is_free(other)
+        assert is_held(other)
         with pytest.raises(ValueError if ending == "failed" else asyncio.CancelledError):
             await consumer
 
@@ -138,7 +139,7 @@ def test_a_block_whose_task_only_fetched_an_item_gets_the_grace_period(here, oth
         await wait_for_signal(here)
         await asyncio.sleep(10 * ALLOWANCE)
         assert not stopping.done()
-        assert not is_free(other)
+        assert is_held(other)
         assert await anext(stream) == 1
         await stream.aclose()
         await stopping

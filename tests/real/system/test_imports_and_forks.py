@@ -1,12 +1,17 @@
 """A forked child inherits none of the import locks of coord's threads, and a fork cannot deadlock with an import."""
 
+import socket
 from pathlib import Path
 
 import pytest
 
+import coord
+from coord._platform import forks
 from support.harness import SECRET
+from support.node_group import STEADY
 from support.ports import free_port
 from support.slow import slow_after
+from support.waiting import until
 
 PROGRAMS = Path(__file__).with_name("programs")
 #: An empty search path makes zoneinfo import the package tzdata, as on an image without a time zone database.
@@ -45,8 +50,9 @@ def test_optional_parts_import_only_while_forks_are_blocked(harness):
     assert unguarded_imports(harness, "one_machine", "sync", **variables) == []
 
 
-def test_a_fork_waits_for_a_slow_import_on_the_thread_of_a_hook(harness):
-    program = harness.deploy("one_machine")[0].start(PROGRAMS / "fork_during_import.py", "slow")
+@pytest.mark.parametrize("kind", ["slow", "interrupted"])
+def test_a_fork_waits_for_a_slow_import_on_the_thread_of_a_hook(harness, kind):
+    program = harness.deploy("one_machine")[0].start(PROGRAMS / "fork_during_import.py", kind)
     assert program.wait() == "the child has imported the module\n"
     assert "stopped waiting" not in program.errors
 
@@ -59,3 +65,17 @@ def test_a_fork_gives_up_on_an_import_that_waits_for_the_forking_thread(harness)
 
 def test_a_fork_does_not_wait_for_a_thread_that_imports_while_it_holds_another_guard(harness):
     assert harness.host("a").run(PROGRAMS / "import_inside_guard.py") == "the thread had finished\n"
+
+
+def test_a_member_that_retries_its_metrics_port_does_not_wait_for_another_import(tmp_path, caplog):
+    with socket.create_server(("127.0.0.1", free_port())) as occupant:
+        settings = {"metrics": occupant.getsockname()[1], "registry": None, "options": STEADY}
+        with coord.from_env(data_dir=tmp_path, **settings) as here, forks.importing():
+            until(lambda: "Cannot listen" in caplog.text, "several attempts to open the port")
+            here.config["written"] = True
+
+
+def test_an_import_before_the_first_coordinator_installs_no_hook(harness):
+    """Under uWSGI, the application could still replace such a hook with its own."""
+    source = "import coord; coord.FenceGuard.sqlite('tokens.db'); print(coord._platform.forks._hooks_installed)"
+    assert harness.host("a").run("-c", source) == "False\n"

@@ -1,7 +1,7 @@
 """Forks while coord imports process pools on the thread of a leader hook.
 
-Argument: "slow" for an import that takes longer than a fork waits for other locks, or "deadlocked" for an import that
-continues only after the fork.
+Argument: "slow" for an import that takes longer than a fork waits for other locks, "interrupted" for such an import
+with a signal during the fork's wait, or "deadlocked" for an import that continues only after the fork.
 """
 
 import multiprocessing.connection  # noqa: F401  # coord imports process pools only if multiprocessing is in use
@@ -17,6 +17,7 @@ from coord._platform import forks
 
 is_deadlocked = sys.argv[1] == "deadlocked"
 importing = threading.Event()
+forking = threading.Event()
 forked = threading.Event()
 
 
@@ -34,7 +35,11 @@ class ColdDisk:
             if is_deadlocked:
                 forked.wait()
             else:
-                time.sleep(2 * forks._LOCK_WAIT_SECONDS)
+                forking.wait()
+                time.sleep(forks._LOCK_WAIT_SECONDS)
+                if sys.argv[1] == "interrupted":
+                    signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+                time.sleep(forks._LOCK_WAIT_SECONDS)
             execute(module)
 
         spec.loader.exec_module = exec_module
@@ -42,10 +47,12 @@ class ColdDisk:
 
 
 forks._IMPORT_STALL_SECONDS = 0.2 if is_deadlocked else 60
+signal.signal(signal.SIGUSR1, signal.default_int_handler)
 sys.meta_path.insert(0, ColdDisk())
 with coord.from_env() as here:
     here.on_leader(lambda leadership: leadership.stopping.wait())
     importing.wait()
+    os.register_at_fork(before=forking.set)  # the newest hook runs first
     if os.fork() == 0:
         if not is_deadlocked:
             signal.alarm(30)

@@ -25,9 +25,9 @@ import coord
 from benchmarks.processes import ROOT, Failed, temporary_directory, usage_of
 from coord._records.timetable import Timetable
 
-sys.path += [str(ROOT / "tests"), str(ROOT / "tests" / "real")]
+sys.path.append(str(ROOT / "tests"))
 
-from schedules.fleet import Fleet
+from real.schedules.fleet import Fleet
 from support.waiting import until
 
 SETUPS = "processes", "uvicorn", "gunicorn", "gunicorn-preload", "etcd"

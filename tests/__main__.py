@@ -8,7 +8,7 @@ from __future__ import annotations
 import runpy
 import sys
 
-from support.checkout import IMPORT_ROOTS, ROOT
+from support.checkout import ROOT
 
 COMMANDS = {
     "full": "all tests, including the slow ones, in parts of at most 30 minutes",
@@ -47,23 +47,28 @@ COMMANDS = {
     "drill": "three hosts with one hidden fault, for an operator to find and repair",
 }
 _CAMPAIGNS = ("faults", "locks", "membership", "deployed", "starved", "hostile", "scale", "drill")
-#: Commands whose module has another name.
 _MODULES = {
-    **{name: f"campaigns.{name}" for name in _CAMPAIGNS},
+    **{name: f"real.campaigns.{name}" for name in _CAMPAIGNS},
+    **{name: f"simulated.{name}" for name in ("simulation", "paxos", "shards", "elastic", "exhaustive")},
+    **{name: f"real.{name}" for name in ("conformance", "transactions", "opening")},
+    "commits": "simulated.commits",
+    "scheduling": "simulated.scheduling",
+    "registers": "real.registers",
+    "fuzz": "pure.fuzz",
     "full": "support.full_suite",
     "repeat": "support.repeat",
     "new-seeds": "support.new_seeds",
-    "record-api": "released.api",
-    "record-programs": "released.record",
+    "record-api": "real.released.api",
+    "record-programs": "real.released.record",
     "macos": "support.other_systems.macos",
     "wine": "support.other_systems.wine",
-    "sharded": "campaigns.shards",
-    "scheduled": "campaigns.schedules",
-    "mutants": "simulation.mutant_search",
-    "postgres-simulation": "postgres.simulate",
-    "rollouts": "elastic.rollouts",
-    "kubernetes": "k8s",
-    "postgres": "postgres.campaign",
+    "sharded": "real.campaigns.shards",
+    "scheduled": "real.campaigns.schedules",
+    "mutants": "simulated.simulation.mutant_search",
+    "postgres-simulation": "simulated.postgres.simulate",
+    "rollouts": "real.elastic.rollouts",
+    "kubernetes": "real.k8s",
+    "postgres": "real.postgres.campaign",
 }
 
 
@@ -73,9 +78,9 @@ def main() -> int:
         print(f"usage: python tests NAME [ARGUMENT ...]\n\n{_listed()}", file=sys.stderr)
         return 2
     # Prefer the checkout to an installed coord.
-    sys.path[:0] = [str(ROOT), *map(str, IMPORT_ROOTS)]
+    sys.path.insert(0, str(ROOT))
     del sys.argv[1]
-    runpy.run_module(_MODULES.get(name, name), run_name="__main__", alter_sys=True)
+    runpy.run_module(_MODULES[name], run_name="__main__", alter_sys=True)
     return 0
 
 

@@ -7,10 +7,8 @@ from pathlib import Path
 
 TESTS = Path(__file__).resolve().parents[1]
 ROOT = TESTS.parent
-#: As `pythonpath` in setup.cfg.
-IMPORT_ROOTS = [TESTS, *(TESTS / kind for kind in ("pure", "simulated", "real"))]
 
 
 def search_path(*before: str | Path) -> str:
     """Return a PYTHONPATH for a child process: `before`, the test modules, and then the current PYTHONPATH."""
-    return os.pathsep.join(str(path) for path in (*before, *IMPORT_ROOTS, os.environ.get("PYTHONPATH")) if path)
+    return os.pathsep.join(str(path) for path in (*before, TESTS, os.environ.get("PYTHONPATH")) if path)

@@ -2,16 +2,16 @@
 
 A case starts with `== name`. `expect:` gives the anomaly that the revision checks report, or ok. `search:` gives the
 verdict of the search if it differs. `changes:` gives the log if it is known, and `vanish:` the keys that may expire.
-The operations follow in the format of `checkers.text`.
+The operations follow in the format of `pure.checkers.text`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from checkers.text import changes, history
 from coord.testing.history import Change, Operation
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION
+from pure.checkers.text import changes, history
 
 CASES = """
 == nothing happened to a key nobody wrote

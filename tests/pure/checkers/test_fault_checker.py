@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from campaigns.faults import checker, second_opinion
-from campaigns.faults.checker import Alone
-from campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Call, Event, Recorded, Role, Watched
 from coord.testing.anomalies import HistoryViolation
 from coord.testing.linearizability import UNDECIDED, Judgement
+from real.campaigns.faults import checker, second_opinion
+from real.campaigns.faults.checker import Alone
+from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Call, Event, Recorded, Role, Watched
 
 
 def call(process: str, op: str, invoked: float, returned: float, outcome: str = OK, **more: Any) -> Call:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check, check_config
 from coord.testing.models import ConfigModel
 from coord.testing.revisions import check_revisions
+from pure.checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
 from support.sample_sizes import seeds
 
 #: Kinds of groups: calm, crowded, of unknown outcomes, with answers that say little.

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from checkers.text import history
 from coord.testing.anomalies import STALE_READ, HistoryViolation
 from coord.testing.history import (
     CONFLICT,
@@ -28,6 +27,7 @@ from coord.testing.history import (
 from coord.testing.linearizability import UNDECIDED, check, check_config
 from coord.testing.models import ConfigModel, LockModel
 from coord.testing.revisions import check_revisions
+from pure.checkers.text import history
 from support.register_model import RegisterModel
 
 VALUES: list[Any] = [None, True, 0, 1.5, "text", b"\x00\xff", [1, b"x", {"$bytes": "00"}], {"$$a": {"b": b""}}, {}]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from checkers.known_histories import Case, cases
 from coord.testing.linearizability import VIOLATION, check, check_config
 from coord.testing.models import ConfigModel
 from coord.testing.revisions import check_revisions
+from pure.checkers.known_histories import Case, cases
 
 CASES = cases()
 

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from campaigns.locks import checker
-from campaigns.locks.checker import File, Written
-from campaigns.locks.harness import Fault
-from campaigns.locks.record import Held, Records, read_records
-from campaigns.locks.truth import Grant, Truth, replay
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import COMMANDS, NOOP, encode_entry, make_batch
 from coord._platform.clock import clock
+from real.campaigns.locks import checker
+from real.campaigns.locks.checker import File, Written
+from real.campaigns.locks.harness import Fault
+from real.campaigns.locks.record import Held, Records, read_records
+from real.campaigns.locks.truth import Grant, Truth, replay
 
 
 @dataclass(slots=True)

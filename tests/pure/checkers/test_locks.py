@@ -8,10 +8,10 @@ from collections import Counter
 
 import pytest
 
-from checkers.brute_force import lock_is_possible
-from checkers.text import history
 from coord.testing.history import FAILED, OK, UNKNOWN, Operation
 from coord.testing.linearizability import LINEARIZABLE, VIOLATION, check_locks
+from pure.checkers.brute_force import lock_is_possible
+from pure.checkers.text import history
 
 HISTORIES = int(os.environ.get("COORD_CHECKER_HISTORIES", "600"))
 

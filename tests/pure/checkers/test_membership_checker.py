@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from campaigns.membership.checker import check_counter, check_guests
-from campaigns.membership.harness import Action
-from campaigns.membership.service import Failure, check_failures, check_kept, longest_gap, read_failures
+from real.campaigns.membership.checker import check_counter, check_guests
+from real.campaigns.membership.harness import Action
+from real.campaigns.membership.service import Failure, check_failures, check_kept, longest_gap, read_failures
 
 ACTIONS = [
     Action("add d", 0.0, False, ended=5.0),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from elastic import pod_history
-from elastic.pod_history import Hold, Write
+from real.elastic import pod_history
+from real.elastic.pod_history import Hold, Write
 
 WRITES = [Write("a", "x", 1.0, 1.5), Write("b", "y", 1.25, 4.5), Write("c", "x", 2.0, 2.5)]
 

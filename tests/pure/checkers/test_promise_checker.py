@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from promises import checker
-from promises.journal import ROWS, Entry, History
+from real.promises import checker
+from real.promises.journal import ROWS, Entry, History
 
 STARTED = "0 old started, 1 old row"
 COMPLETED = ", ".join(["20 new started", *["21 new row"] * ROWS])

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.test_settings import needs_toml, read
 from coord._platform.time_text import parse_duration, parse_time
 from coord._records.timetable import period_key
 from coord.cli.commands import build_parser
@@ -19,6 +18,7 @@ from coord.cli.output import local_time, zoned_time
 from coord.cli.parser import actions_of
 from coord.cli.stopped import _ago
 from coord.errors import ConfigurationError
+from pure.cli.test_settings import needs_toml, read
 
 DURATIONS = {
     0.0: ["0", "0s", "PT0S"],

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from hypothesis import settings as profiles
 
-from fuzz.targets import TARGETS, kept, others
+from pure.fuzz.targets import TARGETS, kept, others
 
 #: Bytes of the longest input.
 _LONGEST = 4096
@@ -63,8 +63,8 @@ def _fuzz(name: str, directory: Path, runs: int, seconds: float, tried: mmap.mma
     logging.disable()
     profiles.register_profile("properties")  # targets import samples from test modules, which expect this profile
     with atheris.instrument_imports(include=["coord"], exclude=others(name)):
-        target = importlib.import_module(f"fuzz.{name}")
-    from fuzz.bounds import bounded
+        target = importlib.import_module(f"pure.fuzz.{name}")
+    from pure.fuzz.bounds import bounded
 
     directory.mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate([*target.seeds(), *kept(name)]):

@@ -44,10 +44,10 @@ from coord._member.clients.queries import _ARGUMENTS
 from coord._member.replica import Replica
 from coord.errors import IdentityError
 from coord.options import Options
-from fuzz.chooser import Chooser
-from golden.client_samples import FROM_CLIENT
-from golden.samples import COMMANDS_IN_ORDER, COMMANDS_OF, ONE, SECOND, TRANSACTION
-from wire.test_peer_codec import SAMPLES
+from pure.fuzz.chooser import Chooser
+from pure.golden.client_samples import FROM_CLIENT
+from pure.golden.samples import COMMANDS_IN_ORDER, COMMANDS_OF, ONE, SECOND, TRANSACTION
+from pure.wire.test_peer_codec import SAMPLES
 
 _STEPS_MAX = 40
 _GROUP = "orders"

@@ -1,6 +1,6 @@
 """Target `core`: in any state, the Raft core ignores a message, processes it, or halts.
 
-The bytes drive the forger of `raft.test_hostile`, which picks values close to the valid ones. Each message is encoded
+The bytes drive the forger of `pure.raft.test_hostile`, which picks values close to the valid ones. Each message is encoded
 and decoded first, so the core sees only what a decoder accepts, and each response must be encodable. Finally the member
 restarts from its disk.
 """
@@ -16,8 +16,8 @@ from coord._consensus.raft.settings import RaftSettings
 from coord._consensus.wire import peer_codec
 from coord._consensus.wire.frame import BadFrame, Identity
 from coord._consensus.wire.version import NEWEST
-from fuzz.chooser import Chooser
-from raft.test_hostile import EVENTS, Forger, Target, befall, check
+from pure.fuzz.chooser import Chooser
+from pure.raft.test_hostile import EVENTS, Forger, Target, befall, check
 
 _GROUP = 77
 _ME = Identity("a", 1, _GROUP)

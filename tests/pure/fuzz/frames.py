@@ -20,9 +20,9 @@ from coord._consensus.raft.messages import Append
 from coord._consensus.wire import client_codec, peer_codec
 from coord._consensus.wire import frame as frames
 from coord._consensus.wire.frame import BadFrame
-from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
-from golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
-from wire.test_peer_codec import SAMPLES, B, sent
+from pure.golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
+from pure.golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
+from pure.wire.test_peer_codec import SAMPLES, B, sent
 
 MEMBER, CLIENT, HOME_TO_CLIENT, COMMAND, MEMBERS = range(5)
 #: In the first byte: leave it as it is.

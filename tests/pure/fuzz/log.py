@@ -23,9 +23,9 @@ from coord._member.replica import Replica
 from coord.errors import CoordError, IdentityError, StorageError
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
-from fuzz.frames import repair_batches
-from golden import samples
-from properties.frames import noop_batch
+from pure.fuzz.frames import repair_batches
+from pure.golden import samples
+from pure.properties.frames import noop_batch
 
 AS_IT_IS, WITH_SNAPSHOT, TWO_SEGMENTS = 0x80, 0x40, 0x20
 _FILES = samples.write_directory().files

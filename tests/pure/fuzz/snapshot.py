@@ -20,7 +20,7 @@ from coord._consensus.storage.snapshots import DamagedSnapshot, SnapshotStore, r
 from coord._consensus.storage.wal import Reserve
 from coord._consensus.wire.version import NEWEST
 from coord.errors import IdentityError
-from golden import samples
+from pure.golden import samples
 
 AS_IT_IS, FILE = 0x80, 0x40
 _DIRECTORY = samples.write_directory()

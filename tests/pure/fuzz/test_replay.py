@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from fuzz.bounds import bounded
-from fuzz.targets import TARGETS, kept, others
+from pure.fuzz.bounds import bounded
+from pure.fuzz.targets import TARGETS, kept, others
 from support.sample_sizes import examples
 
 #: Changed inputs of each target, and how many bytes of one are changed at most.
@@ -20,7 +20,7 @@ SECONDS = 5.0
 
 @pytest.mark.parametrize("name", TARGETS)
 def test_replay(name: str) -> None:
-    target = importlib.import_module(f"fuzz.{name}")
+    target = importlib.import_module(f"pure.fuzz.{name}")
     run, rng = bounded(target.run, SECONDS), random.Random(name)
     inputs = [*target.seeds(), *kept(name)]
     changed = [mutant(rng, rng.choice(inputs)) for _ in range(EXAMPLES)]

@@ -1,7 +1,7 @@
 """One sample of each serialized format: commands, batches, a membership, a data directory and control frames.
 
 The golden files contain these samples, and must decode to them. The samples of frames between members are in
-`wire.test_peer_codec`.
+`pure.wire.test_peer_codec`.
 """
 
 from __future__ import annotations

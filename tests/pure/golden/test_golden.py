@@ -26,10 +26,10 @@ from coord._consensus.wire.client_messages import ClientMessage
 from coord._consensus.wire.peer_codec import decode
 from coord._consensus.wire.version import NEWEST, OLDEST
 from coord.cli import snapshot as saved_snapshot
-from golden import samples
-from golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
-from golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE
-from wire.test_peer_codec import SAMPLES, A, B, sent, since
+from pure.golden import samples
+from pure.golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
+from pure.golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE
+from pure.wire.test_peer_codec import SAMPLES, A, B, sent, since
 
 HERE = Path(__file__).parent
 #: Of the protocol.

@@ -12,7 +12,7 @@ import pytest
 import coord
 import coord.aio
 import coord.testing
-from golden.pickled import samples
+from pure.golden.pickled import samples
 
 RECORDED = [
     pytest.param(name, bytes.fromhex(data), id=f"{path.stem}-{name}")

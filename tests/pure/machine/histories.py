@@ -11,7 +11,7 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.wire.version import NEWEST
-from machine.reference import Reference
+from pure.machine.reference import Reference
 
 Made = tuple[bytes, tuple[Any, ...]]
 

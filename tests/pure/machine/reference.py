@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from machine.reference_locks import Locks
+from pure.machine.reference_locks import Locks
 
 OK, SESSION_ENDED, STALE, CONFLICT, OWNED_BY_OTHER, QUOTA, ID_IN_USE, OWNER_IN_USE = 0, 2, 3, 4, 5, 6, 7, 8
 HOLD_GONE, CANCELLED = 15, 16

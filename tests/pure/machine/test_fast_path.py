@@ -13,7 +13,7 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.commands import HARMLESS_BYTES, KEY_BYTES_MAX, SIGNED_MAX, WINDOW
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.state_machine import Machine, Outcome
-from machine.histories import Historian
+from pure.machine.histories import Historian
 from support.sample_sizes import seeds
 
 #: (index, term, time, payload)

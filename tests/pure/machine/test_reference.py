@@ -12,9 +12,9 @@ import pytest
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
-from machine.histories import SMALL, WIDE, Entry, Historian, limits_as_dict, newest_machine
-from machine.lock_view import locks_of
-from machine.reference import Reference
+from pure.machine.histories import SMALL, WIDE, Entry, Historian, limits_as_dict, newest_machine
+from pure.machine.lock_view import locks_of
+from pure.machine.reference import Reference
 from support.sample_sizes import seeds
 
 

@@ -10,8 +10,8 @@ from coord._consensus.machine import lock_commands, state_snapshot
 from coord._consensus.machine.hold_ttls import HoldTtls
 from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.machine.state_snapshot import DamagedState
-from fuzz import locks
-from simulation.rewrite import Edit, rewritten
+from pure.fuzz import locks
+from simulated.simulation.rewrite import Edit, rewritten
 
 MUTANTS = {
     "a revocation ignores the token": Edit(lock_commands, "revoke", "token in (hold.token, hold.alias)", "True"),

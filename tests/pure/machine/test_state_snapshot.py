@@ -24,7 +24,7 @@ from coord._consensus.machine.state_snapshot import (
     StateCapture,
     read_state,
 )
-from machine.histories import WIDE, Historian
+from pure.machine.histories import WIDE, Historian
 
 
 def machine_with_a_past(seed: int = 3) -> Machine:

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from coord._consensus.machine import command_checks, commands
 from coord._consensus.machine.limits import Limits
-from machine.histories import Historian, newest_machine
-from properties.replay import Entries, account
+from pure.machine.histories import Historian, newest_machine
+from pure.properties.replay import Entries, account
 
 MAX = (1 << 63) - 1
 

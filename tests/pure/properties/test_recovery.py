@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.testing.memory_disk import SECTOR_BYTES, MemoryDisk
-from storage.builders import PATH
-from storage.damage import Made, directory, is_state, start
+from pure.storage.builders import PATH
+from simulated.storage.damage import Made, directory, is_state, start
 from support.disk_faults import truncate
 
 MADE = {

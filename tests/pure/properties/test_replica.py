@@ -16,10 +16,10 @@ from coord._consensus.wire.peer_codec import decode, encode
 from coord._member.replica import Replica
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
-from properties.frames import EXTREMES, damaged, noop_batch
-from storage.builders import open_storage
+from pure.properties.frames import EXTREMES, damaged, noop_batch
+from pure.storage.builders import open_storage
+from pure.wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 from support.disk_faults import content_hash
-from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 ADDRESSES = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}
 SESSION = 77

@@ -1,6 +1,6 @@
 """Every message round-trips with extreme field values, and no corrupt frame is accepted.
 
-`wire.test_peer_codec` tries every truncation and bit flip of one sample per message. Here both the messages and the
+`pure.wire.test_peer_codec` tries every truncation and bit flip of one sample per message. Here both the messages and the
 damage are generated, including several kinds of damage together.
 """
 
@@ -18,8 +18,8 @@ from coord._consensus.wire.frame import BadFrame, Identity
 from coord._consensus.wire.peer_codec import PeerEnvelope, decode, encode
 from coord._consensus.wire.peer_messages import Introduction
 from coord._consensus.wire.version import NEWEST
-from properties.frames import EXTREMES, damaged, forged, name, unsigned
-from wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
+from pure.properties.frames import EXTREMES, damaged, forged, name, unsigned
+from pure.wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 PROPERTIES = settings.get_profile("properties")
 slot = st.sampled_from([0, 1, (1 << 32) - 1])

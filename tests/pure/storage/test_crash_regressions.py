@@ -8,8 +8,8 @@ import pytest
 
 from coord._consensus.raft.messages import HardState, Persist
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
-from storage.test_log import power_cut, segments, used
+from pure.storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
+from pure.storage.test_log import power_cut, segments, used
 from support.disk_faults import crash_subsets
 
 

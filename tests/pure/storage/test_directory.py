@@ -12,7 +12,7 @@ from coord._consensus.storage.directory import DataDirectory, StoredIdentity, is
 from coord._consensus.storage.files import OsFiles
 from coord.errors import ConfigurationError, IdentityError, StorageError
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import PATH, counter_mint, fresh_storage, open_data
+from pure.storage.builders import PATH, counter_mint, fresh_storage, open_data
 from support.disk_faults import crash_states
 
 

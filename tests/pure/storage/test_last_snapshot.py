@@ -20,7 +20,7 @@ from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
+from pure.storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 from support.disk_faults import crash_states
 from support.storage_state import reserve_held
 

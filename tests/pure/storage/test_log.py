@@ -17,7 +17,7 @@ from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.errors import StorageError
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import (
+from pure.storage.builders import (
     PATH,
     appended,
     batch,
@@ -28,7 +28,7 @@ from storage.builders import (
     take_snapshot,
     voted,
 )
-from storage.crash_runner import ModelState
+from simulated.storage.crash_runner import ModelState
 from support.disk_faults import crash_states
 from support.storage_state import reserve_held, segment_count
 

@@ -19,7 +19,7 @@ from coord._consensus.storage.records import (
 )
 from coord._consensus.storage.recovery import read_log
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import (
+from pure.storage.builders import (
     PATH,
     appended,
     batch,
@@ -31,8 +31,8 @@ from storage.builders import (
     take_snapshot,
     voted,
 )
-from storage.crash_runner import killed_and_recovered
-from storage.test_log import last_segment, power_cut, record_offsets, segments
+from pure.storage.test_log import last_segment, power_cut, record_offsets, segments
+from simulated.storage.crash_runner import killed_and_recovered
 from support.disk_faults import crash_states
 
 

@@ -25,7 +25,17 @@ from coord.errors import StorageError
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from coord.testing.realtime import Disk
-from storage.builders import PATH, appended, batch, content_of, fresh_storage, meta_of, open_storage, put, take_snapshot
+from pure.storage.builders import (
+    PATH,
+    appended,
+    batch,
+    content_of,
+    fresh_storage,
+    meta_of,
+    open_storage,
+    put,
+    take_snapshot,
+)
 from support.disk_faults import crash_states
 from support.sample_sizes import seeds
 

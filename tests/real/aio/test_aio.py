@@ -13,10 +13,10 @@ import pytest
 
 import coord
 import coord.aio
-from aio import support
-from aio.support import run, soon
 from coord._backends.etcd import kv
 from coord._features.elections.candidate import ELECTIONS
+from real.aio import support
+from real.aio.support import run, soon
 from support import etcd_servers
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -4,9 +4,9 @@ import asyncio
 import threading
 
 import coord.aio
-from aio.support import one, run, soon
-from schedules.outage import LONG_PERIOD
-from schedules.sets import FUTURE, HOUR, PAST
+from real.aio.support import one, run, soon
+from real.schedules.outage import LONG_PERIOD
+from real.schedules.sets import FUTURE, HOUR, PAST
 
 
 def test_runs_start_on_the_event_loop_after_a_long_wait_for_a_slot():

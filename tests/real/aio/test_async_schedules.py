@@ -9,7 +9,7 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import lose_session, one, run, soon
+from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.waiting import until
 

@@ -5,7 +5,7 @@ import threading
 
 import coord
 import coord.aio
-from aio.support import lose_session, one, run, soon
+from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.shard_workers import short_delays  # noqa: F401
 from support.waiting import until

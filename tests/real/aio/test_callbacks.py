@@ -10,9 +10,9 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import lose_session, one, run, soon
 from coord._platform.logs import Log
 from coord.aio.callbacks import Callbacks, Pump
+from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

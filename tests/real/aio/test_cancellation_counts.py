@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import coord
-from aio.support import lose_session, one, run
 from coord._platform import logs
 from coord._platform.event_loops import Interruption
+from real.aio.support import lose_session, one, run
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tasks do not count their cancellations")

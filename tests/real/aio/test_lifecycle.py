@@ -13,10 +13,10 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import one, run, soon
 from coord._backends.host import Host
 from coord.contrib import systemd
 from coord.metrics import http
+from real.aio.support import one, run, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -8,8 +8,8 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import run
 from coord._client.remote.subscriptions import KeySubscription
+from real.aio.support import run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

@@ -12,8 +12,8 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import lose_session, one, run, soon
 from coord._records.names import ELECTION
+from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

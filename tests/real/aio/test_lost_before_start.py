@@ -8,13 +8,13 @@ from contextlib import suppress
 import pytest
 
 import coord
-from aio.support import one, run, soon
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.locks.hold import Hold, request_of
 from coord._platform import threads
 from coord.aio import schedule
+from real.aio.support import one, run, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

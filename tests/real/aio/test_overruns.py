@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from aio.support import lose_session, one, run, soon
 from coord._platform import logs
 from coord.aio import overruns
+from real.aio.support import lose_session, one, run, soon
 from support.waiting import MAX_WAIT
 
 

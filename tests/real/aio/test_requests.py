@@ -10,8 +10,8 @@ import pytest
 
 import coord
 import coord.aio
-from aio.support import one, run
 from coord.aio import bridge
+from real.aio.support import one, run
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

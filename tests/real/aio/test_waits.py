@@ -8,8 +8,8 @@ import threading
 import pytest
 
 import coord
-from aio.support import one, run, soon
 from coord._features.elections.candidate import ELECTIONS
+from real.aio.support import one, run, soon
 from support.waiting import MAX_WAIT, until
 
 

@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from processes.harness import MemberProcess
+from real.processes.harness import MemberProcess
 from support.waiting import MAX_WAIT
 
 
 class ScriptProcess(MemberProcess):
-    """Runs a script that calls `campaigns.child.run_child`, and writes its log to the directory `logs`."""
+    """Runs a script that calls `real.campaigns.child.run_child`, and writes its log to the directory `logs`."""
 
     def __init__(self, script: Path, name: str, logs: Path, *, forked: bool = True, **settings: Any) -> None:
         super().__init__(name, {name: ""}, logs, {})

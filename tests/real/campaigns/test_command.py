@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 
-from campaigns.command import Runner
+from real.campaigns.command import Runner
 
 
 @pytest.fixture(autouse=True)

@@ -21,9 +21,9 @@ from functools import partial
 import pytest
 
 import coord
+from real.transactions import databases, pgbouncer
 from support.etcd_servers import Etcd
 from support.waiting import MAX_WAIT, until
-from transactions import databases, pgbouncer
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from cli.harness import Process, StartNode
-from cli.terminal import StartTerminal, Terminal
+from real.cli.harness import Process, StartNode
+from real.cli.terminal import StartTerminal, Terminal
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 
 import coord
-from cli.deployments import DEPLOYMENTS, Group, Servers
-from cli.harness import error_line, output, parsed, run
 from coord._backends.control.client import ControlClient
 from coord._client import watches
+from real.cli.deployments import DEPLOYMENTS, Group, Servers
+from real.cli.harness import error_line, output, parsed, run
 from support.node_group import STEADY
 from support.ports import free_addresses
 from support.releases import unpack

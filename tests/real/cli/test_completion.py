@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import output
-from cli.terminal import StartTerminal
+from real.cli.harness import output
+from real.cli.terminal import StartTerminal
 
 PROMPT = "ready> "
 #: How each is started without its user's settings, and what it is told first.

@@ -12,12 +12,12 @@ from unittest import mock
 
 import pytest
 
-from cli.examples import matches_page
-from cli.harness import Process
-from cli.terminal import CTRL_C, StartTerminal
 from coord._backends.control.errors import CommandError
 from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
 from coord.cli.demo.member import SLOTS, key_of
+from real.cli.examples import matches_page
+from real.cli.harness import Process
+from real.cli.terminal import CTRL_C, StartTerminal
 from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.

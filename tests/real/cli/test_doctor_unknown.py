@@ -8,12 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from cli.harness import run
 from coord._backends.control.client import ControlClient, Unreachable
 from coord._backends.control.errors import TIMEOUT, CommandError
 from coord.cli import checks, doctor
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup
 from coord.cli.problem_findings import problem_findings
+from real.cli.harness import run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

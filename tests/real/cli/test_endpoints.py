@@ -9,8 +9,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from cli.deployments import Group, Servers
-from cli.harness import error_line, parsed, run
 from coord._backends.control import held_locks
 from coord._backends.etcd.view import EtcdView
 from coord._consensus.security.permissions import Permissions
@@ -18,6 +16,8 @@ from coord._consensus.wire import version
 from coord._member.clients import queries
 from coord.cli import in_process
 from coord.errors import Unavailable
+from real.cli.deployments import Group, Servers
+from real.cli.harness import error_line, parsed, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

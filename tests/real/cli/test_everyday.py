@@ -20,10 +20,10 @@ from typing import NamedTuple
 
 import pytest
 
-from cli.deployments import DEPLOYMENTS, STORES, WITH_MEMBERS, Group, Servers
-from cli.harness import Process, error_line, output, parsed
-from cli.holding import is_gone
 from coord._features.recipes.shards import planner
+from real.cli.deployments import DEPLOYMENTS, STORES, WITH_MEMBERS, Group, Servers
+from real.cli.harness import Process, error_line, output, parsed
+from real.cli.holding import is_gone
 from support.node_group import STEADY
 from support.ports import free_port
 from support.slow import slow, slow_after

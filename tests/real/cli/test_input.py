@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import error_line, output, run, run_process
+from real.cli.harness import error_line, output, run, run_process
 
 CONTROL = "\x1b]0;title\x07\x9b2J"
 VALUES: list[Any] = [

@@ -5,9 +5,9 @@ import threading
 import pytest
 
 import coord
-from cli.harness import Process, error_line, output, parsed, run
 from coord._backends.control import held_locks, operations
 from coord._features.calls.local_view import LocalView
+from real.cli.harness import Process, error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -13,10 +13,10 @@ from unittest import mock
 
 import pytest
 
-from cli import harness
-from cli.harness import StartNode, error_line, output, run
 from coord._backends.control.errors import CommandError
 from coord.node import Node
+from real.cli import harness
+from real.cli.harness import StartNode, error_line, output, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

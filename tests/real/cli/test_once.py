@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import error_line, output, parsed, run, run_forked
 from coord._features.calls.caller import caller_of
 from coord._features.config_map import Transaction
 from coord._features.jobs.operations import cancel
@@ -22,6 +21,7 @@ from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.store import CoordinatorStore
 from coord.cli import once as once_commands
 from coord.cli.supervisor import Supervisor
+from real.cli.harness import error_line, output, parsed, run, run_forked
 from support.waiting import until
 
 

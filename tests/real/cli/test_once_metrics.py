@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from cli.harness import run, run_forked
+from real.cli.harness import run, run_forked
 from support.waiting import until
 
 

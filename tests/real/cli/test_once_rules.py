@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import parsed, run
 from coord._backends.control import operations
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
@@ -19,6 +18,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.config_map import Transaction
 from coord._member.replica import member_of
 from coord.cli import once as once_commands
+from real.cli.harness import parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -6,10 +6,10 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from cli.harness import output, parsed, run
 from coord._consensus.security.keys import generate
 from coord._records.job_summary import record_path
 from coord._records.timetable import Timetable, period_key
+from real.cli.harness import output, parsed, run
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, environment, error_line, run, run_forked
 from coord.cli.standby import is_standby
 from coord.cli.stopped import read_directory
+from real.cli.harness import Process, environment, error_line, run, run_forked
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

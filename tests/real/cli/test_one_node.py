@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import Process, environment, error_line, output, parsed, run
+from real.cli.harness import Process, environment, error_line, output, parsed, run
 from support.waiting import MAX_WAIT
 
 

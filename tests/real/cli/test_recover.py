@@ -16,20 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import (
-    NAMES,
-    QUICK,
-    Process,
-    StartNode,
-    Trio,
-    environment,
-    error_line,
-    in_parallel,
-    output,
-    parsed,
-    run,
-)
-from cli.holding import HoldClient
 from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE
 from coord._backends.control.protocol import send_frame
@@ -44,8 +30,22 @@ from coord._features.fencing.guard import FenceGuard
 from coord.errors import CoordError, StaleToken, StorageError
 from coord.node import Node
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
-from storage.crash_workload import CHANGING
+from pure.storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
+from real.cli.harness import (
+    NAMES,
+    QUICK,
+    Process,
+    StartNode,
+    Trio,
+    environment,
+    error_line,
+    in_parallel,
+    output,
+    parsed,
+    run,
+)
+from real.cli.holding import HoldClient
+from simulated.storage.crash_workload import CHANGING
 from support.disk_faults import content_hash, crash_subsets
 from support.pages import blocks, read, run_shell
 from support.ports import free_port

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import Process, error_line, output
 from coord.cli import in_process
+from real.cli.harness import Process, error_line, output
 from support.ports import free_addresses
 
 

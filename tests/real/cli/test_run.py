@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.harness import Process, environment, error_line, run
-from cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from coord._backends.control.protocol import BadControlFrame, FrameReader
 from coord._member.lease_file import LeaseFile, read_leases
 from coord._platform.clock import clock
 from coord.cli.run import RestartBackoff
+from real.cli.harness import Process, environment, error_line, run
+from real.cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
 from support.waiting import MAX_WAIT
 
 #: A lease that does not matter.

@@ -3,8 +3,8 @@
 import threading
 
 import coord
-from cli.harness import error_line, output, parsed, run
 from coord._consensus.security.keys import generate
+from real.cli.harness import error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -15,8 +15,6 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
-from cli.test_recover import token_of, wait_for_leader
 from coord._backends.backup.new_group import INDEX_GAP, derive_initial_state, raise_tokens
 from coord._backends.backup.restore import plan_restore
 from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE, CommandError
@@ -32,6 +30,8 @@ from coord.cli import snapshot
 from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
 from coord.cli.snapshot import read_file, write_file
 from coord.node import Node
+from real.cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
+from real.cli.test_recover import token_of, wait_for_leader
 from support.waiting import until
 
 PEERS = {"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"}

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from cli.harness import Process, error_line, output
+from real.cli.harness import Process, error_line, output
 from support.fork_server import ForkedProcess
 from support.waiting import MAX_WAIT
 

@@ -13,9 +13,9 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import error_line, run
 from coord._consensus.storage import offline
 from coord._member.inbox import Inbox
+from real.cli.harness import error_line, run
 from support.waiting import until
 
 

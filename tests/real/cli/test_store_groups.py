@@ -7,9 +7,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 import coord
-from cli.deployments import STORES, Group, Servers
-from cli.harness import run
 from coord._features.coordinator import backend_of
+from real.cli.deployments import STORES, Group, Servers
+from real.cli.harness import run
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 

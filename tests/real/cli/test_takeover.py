@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from cli.harness import Process, error_line, run
 from coord._backends.control import server
 from coord._backends.control.errors import CommandError
 from coord._backends.control.protocol import DONE, ConnectionClosed
@@ -19,6 +18,7 @@ from coord._consensus.storage import liveness
 from coord.cli import takeover
 from coord.cli.takeover import MemberConnection
 from coord.cli.watch_events import watch_events
+from real.cli.harness import Process, error_line, run
 from support.rewording import reword_errors
 from support.waiting import MAX_WAIT
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from coord.cli.measure import probe_members
+from real.cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import MAX_WAIT, until
 
 

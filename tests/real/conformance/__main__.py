@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from conformance.entry_points import ENTRY_POINTS
+from real.conformance.entry_points import ENTRY_POINTS
 
 
 class Matrix:

@@ -31,10 +31,10 @@ from prometheus_client import CollectorRegistry
 
 import coord
 import coord.aio
-from conformance import deployment as deployments
-from conformance.blocking import EventLoop
-from conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
-from conformance.forking import Fork
+from real.conformance import deployment as deployments
+from real.conformance.blocking import EventLoop
+from real.conformance.entry_points import ENTRY_POINTS, UNSUPPORTED
+from real.conformance.forking import Fork
 from support.waiting import MAX_WAIT, until
 
 #: The kinds of coordinator that have an implementation of their own. By default, a test runs on the first entry point

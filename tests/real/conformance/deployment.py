@@ -13,8 +13,6 @@ from pathlib import Path
 import pytest
 
 import coord
-from conformance.blocking import Blocking
-from conformance.entry_points import EntryPoint
 from coord._backends.control.client import ControlClient, control_address
 from coord._backends.etcd import kv
 from coord._consensus.machine import commands
@@ -24,6 +22,8 @@ from coord._consensus.storage.disk import BUSY_WRITES
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
 from coord.cli.session import sessions
+from real.conformance.blocking import Blocking
+from real.conformance.entry_points import EntryPoint
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY, campaign_now
 from support.ports import free_port
@@ -267,12 +267,12 @@ class EtcdServer(Server):
 class PostgresServer(Server):
     def start(self):
         # Imported here, because the quick tests run without the drivers.
-        databases = pytest.importorskip("transactions.databases")
+        databases = pytest.importorskip("real.transactions.databases")
         if databases.INITDB is None:
             pytest.skip(databases.MISSING)
         port = self.enter_context(databases.Postgres(template=databases.template())).port
         if self.entry.backend == "pgbouncer":
-            pooler = pytest.importorskip("transactions.pgbouncer")
+            pooler = pytest.importorskip("real.transactions.pgbouncer")
             if pooler.PGBOUNCER is None:
                 pytest.skip(pooler.PGBOUNCER_MISSING)
             port = self.enter_context(pooler.PgBouncer(port)).port

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import pytest
 
-from conformance.deployment import Deployment
+from real.conformance.deployment import Deployment
 from support.waiting import MAX_WAIT
 
 #: A test may wait for several things, each for `MAX_WAIT`.

@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from concurrent.futures import Future
 
-from conformance.blocking import Blocking
 from coord._features.calls.caller import caller_of
+from real.conformance.blocking import Blocking
 from support.waiting import MAX_WAIT, until
 
 

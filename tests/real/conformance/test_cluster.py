@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS
+from real.conformance.deployment import OPTIONS
 from support.node_group import QUICK
 from support.waiting import MAX_WAIT, until
 

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import coord
 import coord.aio
-from conformance.entry_points import UNSUPPORTED
 from coord.health import Health
+from real.conformance.entry_points import UNSUPPORTED
 
 #: Public classes that no coordinator creates.
 NOT_HANDLES = {"FenceGuard", "Keys", "MarkableParticipant", "Participant"}
@@ -48,7 +48,7 @@ def used_attributes():
     used = defaultdict(set)
     for path in Path(__file__).parent.glob("test_*.py"):
         if path != Path(__file__):
-            covers = getattr(importlib.import_module(f"conformance.{path.stem}"), "COVERS", ())
+            covers = getattr(importlib.import_module(f"real.conformance.{path.stem}"), "COVERS", ())
             names = {node.attr for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Attribute)}
             for kind in (coord.Coordinator, *covers):
                 for base in kind.__mro__:

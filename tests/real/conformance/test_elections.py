@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from conformance.holds import catch_up, election_lock, in_thread
+from real.conformance.holds import catch_up, election_lock, in_thread
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Election, coord.Leadership, coord.Observation)

@@ -9,10 +9,10 @@ import pytest
 
 import coord
 import coord.aio
-from conformance.holds import catch_up
 from coord._features.jobs.records import record_path
 from coord._records.timetable import Timetable, period_key
-from schedules.outage import LONG_PERIOD
+from real.conformance.holds import catch_up
+from real.schedules.outage import LONG_PERIOD
 from support.waiting import until
 
 COVERS = (coord.Job, coord.aio.AsyncJob)

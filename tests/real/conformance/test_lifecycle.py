@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS
-from conformance.holds import sync
 from coord._features.calls.caller import caller_of
+from real.conformance.deployment import OPTIONS
+from real.conformance.holds import sync
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Node, coord.Client)

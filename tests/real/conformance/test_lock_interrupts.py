@@ -9,9 +9,9 @@ from functools import partial
 
 import pytest
 
-from conformance.holds import idle, take
 from coord._features.locks import hold as hold_module
 from coord._features.locks import lock as lock_module
+from real.conformance.holds import idle, take
 from support.waiting import MAX_WAIT, until
 
 # These tests are slow, and all clients run the same lines. Tasks are cancelled instead: see tests/real/aio.

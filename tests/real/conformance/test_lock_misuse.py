@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 import coord
-from conformance.holds import enqueue, in_threads, take
+from real.conformance.holds import enqueue, in_threads, take
 from support.waiting import MAX_WAIT
 
 BAD_OPTIONS = [

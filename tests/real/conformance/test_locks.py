@@ -12,8 +12,8 @@ import pytest
 
 import coord
 import coord.aio
-from conformance.holds import catch_up, enqueue, idle, in_thread, in_threads, take
 from coord._features.locks import blocks
+from real.conformance.holds import catch_up, enqueue, idle, in_thread, in_threads, take
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Lock, coord.Hold)

@@ -11,9 +11,9 @@ from dataclasses import replace
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS, is_newest, loop_of
 from coord._consensus.machine.commands import WINDOW
 from coord._features.calls.caller import caller_of
+from real.conformance.deployment import OPTIONS, is_newest, loop_of
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap,)

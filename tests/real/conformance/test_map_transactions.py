@@ -7,7 +7,7 @@ import threading
 import pytest
 
 import coord
-from conformance.deployment import is_newest
+from real.conformance.deployment import is_newest
 from support.waiting import until
 
 COVERS = (coord.ConfigMap, coord.Transaction)

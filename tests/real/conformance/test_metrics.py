@@ -13,11 +13,11 @@ from unittest import mock
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from conformance.deployment import OPTIONS
-from conformance.holds import enqueue, in_thread, sync, take
-from conformance.memory_database import Connection, Store
 from coord._features.jobs.once import records
-from monitoring.exposition import WRITES, Page, await_values
+from real.conformance.deployment import OPTIONS
+from real.conformance.holds import enqueue, in_thread, sync, take
+from real.conformance.memory_database import Connection, Store
+from real.monitoring.exposition import WRITES, Page, await_values
 from support.waiting import MAX_WAIT, until
 
 ODD_NAME = 'say "hi"\n\\n {a="b"}, ü 漢\\'

@@ -6,8 +6,8 @@ import pytest
 
 import coord
 import coord.aio
-from conformance.holds import enqueue, in_thread
 from coord._features.locks import lock as lock_module
+from real.conformance.holds import enqueue, in_thread
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.not_on("aio")

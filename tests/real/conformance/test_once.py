@@ -9,10 +9,10 @@ from contextlib import suppress
 import pytest
 
 import coord
-from conformance.holds import catch_up, idle, in_thread, in_threads, sync
 from coord._features.jobs.once import records
 from coord._features.jobs.records import record_path
 from coord._platform.logs import catch_up as catch_up_with_log
+from real.conformance.holds import catch_up, idle, in_thread, in_threads, sync
 from support.waiting import MAX_WAIT, until
 
 

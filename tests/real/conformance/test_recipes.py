@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 import coord
-from conformance.holds import catch_up, in_thread, in_threads, sync
+from real.conformance.holds import catch_up, in_thread, in_threads, sync
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Party, coord.Barrier, coord.DoubleBarrier, coord.Counter)

@@ -9,9 +9,9 @@ import time
 import pytest
 
 import coord
-from conformance.holds import catch_up, sync
 from coord._records.timetable import Timetable
-from schedules.outage import LONG_PERIOD
+from real.conformance.holds import catch_up, sync
+from real.schedules.outage import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 
 

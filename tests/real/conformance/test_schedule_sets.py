@@ -9,11 +9,11 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 import coord
-from conformance.holds import sync
 from coord._records.job_items import COMPLETED
 from coord._records.names import item_job
-from schedules.outage import LONG_PERIOD
-from schedules.sets import FUTURE, HOUR, PAST, await_empty, item_keys
+from real.conformance.holds import sync
+from real.schedules.outage import LONG_PERIOD
+from real.schedules.sets import FUTURE, HOUR, PAST, await_empty, item_keys
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ScheduleSet,)

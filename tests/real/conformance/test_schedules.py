@@ -11,10 +11,10 @@ import pytest
 
 import coord
 import coord.aio
-from conformance.holds import catch_up, sync
 from coord._features.jobs.once import records
 from coord._records.timetable import Timetable, period_key
-from schedules.outage import LONG_PERIOD, key_after_outage
+from real.conformance.holds import catch_up, sync
+from real.schedules.outage import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Job, coord.aio.AsyncJob)

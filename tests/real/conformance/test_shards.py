@@ -8,7 +8,7 @@ import threading
 import pytest
 
 import coord
-from conformance.holds import in_thread
+from real.conformance.holds import in_thread
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 

@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS
-from conformance.memory_database import Connection, Store
+from real.conformance.deployment import OPTIONS
+from real.conformance.memory_database import Connection, Store
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.DistributedTransaction, coord.ThreePhaseTransaction, coord.Transactions)

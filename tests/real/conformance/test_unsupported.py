@@ -7,8 +7,8 @@ import inspect
 import pytest
 
 import coord
-from conformance.entry_points import UNSUPPORTED
-from conformance.memory_database import Connection, Store
+from real.conformance.entry_points import UNSUPPORTED
+from real.conformance.memory_database import Connection, Store
 
 #: How to get an object of each class that `UNSUPPORTED` names.
 HANDLES = {

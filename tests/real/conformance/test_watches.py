@@ -13,9 +13,9 @@ from queue import SimpleQueue
 import pytest
 
 import coord
-from conformance.deployment import OPTIONS, is_newest, loop_of
 from coord._client.watches import BACKLOG
 from coord._features.calls import local_view
+from real.conformance.deployment import OPTIONS, is_newest, loop_of
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ConfigMap, coord.Watch)

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from coord.metrics.dashboard import render
-from dashboard.expected import NO_SERIES, Series
-from dashboard.ledger import ZERO, show
-from monitoring.prometheus import Prometheus
+from real.dashboard.expected import NO_SERIES, Series
+from real.dashboard.ledger import ZERO, show
+from real.monitoring.prometheus import Prometheus
 
 DASHBOARD = json.loads(render())
 ITEMS = [item for outer in DASHBOARD["panels"] for item in (outer, *outer.get("panels", ()))]

@@ -13,12 +13,12 @@ from collections import Counter
 from dataclasses import dataclass
 
 from coord._client.counters import BOUNDS, LONG_BOUNDS
-from dashboard import scenario
-from dashboard.ledger import ONE, ZERO, Ledger, Range, exactly
-from dashboard.samples import Samples
-from dashboard.servers import NODES, WORKERS, Servers
-from dashboard.worker import JOBS
-from dashboard.workload import WRITES, State
+from real.dashboard import scenario
+from real.dashboard.ledger import ONE, ZERO, Ledger, Range, exactly
+from real.dashboard.samples import Samples
+from real.dashboard.servers import NODES, WORKERS, Servers
+from real.dashboard.worker import JOBS
+from real.dashboard.workload import WRITES, State
 
 Series = dict[str, Range]
 #: Marks a panel that must be empty. Any other empty expectation is a mistake in the test.

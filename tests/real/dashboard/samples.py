@@ -7,8 +7,8 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from coord._platform.clock import clock
-from dashboard.ledger import Ledger, Range
-from monitoring.prometheus import Prometheus
+from real.dashboard.ledger import Ledger, Range
+from real.monitoring.prometheus import Prometheus
 from support.waiting import MAX_WAIT
 
 _COUNTERS = "coord_.*_(total|count|sum|bucket)"

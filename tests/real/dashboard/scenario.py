@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 
 import coord
-from dashboard.servers import NODES, WEB_1, WEB_2, WEB_3, Servers
-from dashboard.worker import BILLING, IMPORT, REPORT
-from dashboard.workload import Workload
+from real.dashboard.servers import NODES, WEB_1, WEB_2, WEB_3, Servers
+from real.dashboard.worker import BILLING, IMPORT, REPORT
+from real.dashboard.workload import Workload
 
 LOCKS = CONTENDED, UNCONTENDED, LOST = "inventory", "customer/1", "export"
 ELECTIONS = SCHEDULER, ABANDONED = "scheduler", "cleanup"

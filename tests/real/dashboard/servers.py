@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from coord._consensus.storage.directory import LOCK, is_locked
-from dashboard import worker
-from frameworks.machines import Machines, unit_command, unit_variables
-from frameworks.server import Server
+from real.dashboard import worker
+from real.frameworks.machines import Machines, unit_command, unit_variables
+from real.frameworks.server import Server
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

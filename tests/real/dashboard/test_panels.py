@@ -15,14 +15,14 @@ from pathlib import Path
 
 import pytest
 
-from dashboard import scenario
-from dashboard.comparison import Comparison, compare, table
-from dashboard.expected import Expected
-from dashboard.ledger import Ledger
-from dashboard.samples import Samples
-from dashboard.servers import NODES, Servers
-from dashboard.workload import Workload
-from monitoring.prometheus import PROGRAM, Prometheus
+from real.dashboard import scenario
+from real.dashboard.comparison import Comparison, compare, table
+from real.dashboard.expected import Expected
+from real.dashboard.ledger import Ledger
+from real.dashboard.samples import Samples
+from real.dashboard.servers import NODES, Servers
+from real.dashboard.workload import Workload
+from real.monitoring.prometheus import PROGRAM, Prometheus
 
 pytest.importorskip("gunicorn")
 pytestmark = [

@@ -11,8 +11,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from dashboard.ledger import Ledger, Range
-from dashboard.servers import NODES, Servers, Worker
+from real.dashboard.ledger import Ledger, Range
+from real.dashboard.servers import NODES, Servers, Worker
 from support.waiting import until
 
 WRITES = "coord_raft_proposals_total"

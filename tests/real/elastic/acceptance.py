@@ -11,9 +11,9 @@ from pathlib import Path
 
 from coord._member.epoch import CLOCK_SKEW
 from coord._platform.clock import clock
-from elastic import pod_history, pod_main
-from elastic.fleet import DEADLINE, Pod
-from elastic.loopback import LoopbackFleet
+from real.elastic import pod_history, pod_main
+from real.elastic.fleet import DEADLINE, Pod
+from real.elastic.loopback import LoopbackFleet
 
 Results = dict[str, float]
 

@@ -1,6 +1,6 @@
 """The part of Kubernetes that elastic groups depend on: pods that are started, probed, listed in DNS and stopped.
 
-`elastic.loopback` runs the pods on loopback addresses. `k8s` uses a real cluster instead.
+`real.elastic.loopback` runs the pods on loopback addresses. `k8s` uses a real cluster instead.
 """
 
 from __future__ import annotations

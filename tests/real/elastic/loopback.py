@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from coord._platform.clock import clock
-from elastic import pod_history, pod_main, pod_system
-from elastic.fleet import GROUP, Fleet, Pod
-from elastic.pod_history import History, Hold, Write
+from real.elastic import pod_history, pod_main, pod_system
+from real.elastic.fleet import GROUP, Fleet, Pod
+from real.elastic.pod_history import History, Hold, Write
 from support.checkout import search_path
 from support.ports import free_port
 
@@ -29,7 +29,9 @@ from support.ports import free_port
 MODES = {"preload": {"on_fork": "attach"}, "thread": {"mode": "thread"}, "process": {"mode": "process"}}
 #: Options that halve the waits that depend on the election timeout.
 FAST = {"heartbeat": 0.1, "election_timeout": (0.75, 1.5), "disk_stall_timeout": 0.75, "session_ttl": 6.0}
-_PROGRAM = "import elastic.pod_system as s; s.install(); import elastic.pod_main as m; raise SystemExit(m.main())"
+_PROGRAM = (
+    "import real.elastic.pod_system as s; s.install(); import real.elastic.pod_main as m; raise SystemExit(m.main())"
+)
 
 
 class LoopbackFleet(Fleet):

@@ -20,7 +20,7 @@ from typing import Any
 import coord
 from coord._platform import spawn
 from coord._platform.clock import clock
-from elastic import pod_system
+from real.elastic import pod_system
 
 PREFIX = "writes/"
 _PR_SET_PDEATHSIG = 1

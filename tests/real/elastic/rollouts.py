@@ -11,9 +11,9 @@ import traceback
 from collections.abc import Iterator
 from pathlib import Path
 
-from elastic import acceptance
-from elastic.acceptance import Results
-from elastic.loopback import MODES, LoopbackFleet
+from real.elastic import acceptance
+from real.elastic.acceptance import Results
+from real.elastic.loopback import MODES, LoopbackFleet
 from support.releases import RELEASE_0_4, unpack
 
 #: The full size of each scenario, and what the size counts.

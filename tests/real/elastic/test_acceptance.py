@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from elastic import acceptance
-from elastic.loopback import FAST, LoopbackFleet
+from real.elastic import acceptance
+from real.elastic.loopback import FAST, LoopbackFleet
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 

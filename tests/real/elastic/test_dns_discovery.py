@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import STEADY, Process, run
 from coord._backends import discovery, dns_seeds
 from coord._backends.discovery import NAME_FILE, locate, with_name
 from coord._backends.dns_seeds import DnsResolver, DnsSeeds, look_up_seeds
@@ -28,6 +27,7 @@ from coord._platform import logs
 from coord._platform.dns import DnsAnswer
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
+from real.cli.harness import STEADY, Process, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

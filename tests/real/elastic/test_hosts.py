@@ -17,15 +17,15 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import error_line, run
 from coord._backends import elastic_host, presence
 from coord._backends.host import attach_address
 from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import PREVIOUS
 from coord._consensus.storage.seen_group import has_seen_group
-from elastic.fleet import python_environment
-from health.hosts import get
+from real.cli.harness import error_line, run
+from real.elastic.fleet import python_environment
+from real.health.hosts import get
 from support.ports import free_port
 from support.waiting import until
 

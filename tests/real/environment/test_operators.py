@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import output
-from environment.other_users import OTHER_UID, as_other_user
+from real.cli.harness import output
+from real.environment.other_users import OTHER_UID, as_other_user
 from support.checkout import search_path
 
 SERVICE = """

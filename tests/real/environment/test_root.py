@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import output
 from coord._platform.ownership import keep_owner
-from environment.other_users import OTHER_UID, as_other_user
+from real.cli.harness import output
+from real.environment.other_users import OTHER_UID, as_other_user
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="platform: needs root")
 

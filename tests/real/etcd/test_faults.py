@@ -14,7 +14,6 @@ import pytest
 from urllib3.connection import HTTPConnection
 
 import coord
-from api.holds import take
 from coord._backends.etcd import feeds, kv
 from coord._backends.etcd.epoch import raise_epoch
 from coord._backends.etcd.layout import Layout
@@ -22,6 +21,7 @@ from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._features.jobs.once import records
 from coord._features.jobs.records import NEWEST
 from coord._platform.clock import clock
+from simulated.api.holds import take
 from support.etcd_servers import Etcd, Server, program, soon
 from support.node_group import QUICK, STEADY
 from support.waiting import MAX_WAIT, until

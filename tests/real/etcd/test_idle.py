@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 
 import coord
-from api.holds import take
 from coord._backends.etcd import kv
 from coord._backends.etcd.layout import Layout
-from frameworks.test_greenlets import available
+from real.frameworks.test_greenlets import available
+from simulated.api.holds import take
 from support.etcd_servers import soon
 from support.node_group import QUICK
 from support.pages import output

@@ -11,10 +11,10 @@ from http.client import HTTPConnection
 import pytest
 
 import coord
-from api.holds import take
 from coord._backends.etcd import kv
 from coord._backends.etcd.layout import Layout
 from coord._platform.clock import clock
+from simulated.api.holds import take
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.pages import blocks, forked_output, read

@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import coord
-from api.holds import take
 from coord._backends.etcd import kv
 from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.layout import Layout, to_json
 from coord._backends.etcd.lock_state import WAITING, LockClaim
+from simulated.api.holds import take
 from support.etcd_servers import soon
 from support.waiting import MAX_WAIT, until
 

@@ -9,11 +9,11 @@ from contextlib import closing, suppress
 import pytest
 
 import coord
-from api.holds import take
 from coord._backends.etcd import kv
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.gateway import Gateway
 from coord._platform.clock import clock
+from simulated.api.holds import take
 from support.certificates import certificate
 from support.etcd_servers import Etcd, Server, program, soon
 from support.pages import output

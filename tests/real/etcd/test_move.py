@@ -15,7 +15,6 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import error_line, run, run_forked
 from coord._backends.control.client import ControlClient
 from coord._backends.etcd import kv
 from coord._backends.etcd.gateway import Gateway
@@ -23,7 +22,8 @@ from coord._backends.etcd.layout import Layout
 from coord._records.job_summary import record_path
 from coord._records.timetable import period_key
 from coord.cli import move_etcd
-from schedules.sets import check_items, store_items
+from real.cli.harness import error_line, run, run_forked
+from real.schedules.sets import check_items, store_items
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import threading
 
-from conformance.holds import in_thread
 from coord._client.lock_request import NEW, SUBMITTED
 from coord._client.lock_requests import LockRequests
 from coord._features.calls.caller import caller_of
+from real.conformance.holds import in_thread
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import MAX_WAIT, until
 

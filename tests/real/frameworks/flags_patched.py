@@ -1,4 +1,4 @@
-"""`frameworks.flags` with gevent's patches applied before the fork, so that its greenlets survive the fork."""
+"""`real.frameworks.flags` with gevent's patches applied before the fork, so that its greenlets survive the fork."""
 
 from gevent import monkey
 
@@ -8,8 +8,8 @@ import os  # noqa: E402
 import threading  # noqa: E402
 
 import coord  # noqa: E402
-from frameworks.coordination import here  # noqa: E402
-from frameworks.flags import application  # noqa: E402
+from real.frameworks.coordination import here  # noqa: E402
+from real.frameworks.flags import application  # noqa: E402
 
 __all__ = ["application"]
 _leads = threading.Event()

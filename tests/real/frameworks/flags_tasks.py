@@ -1,4 +1,4 @@
-"""`frameworks.flags` in the pool of a Celery worker."""
+"""`real.frameworks.flags` in the pool of a Celery worker."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import json
 import os
 from pathlib import Path
 
-from frameworks.broker import app_at
-from frameworks.flags import flags
+from real.frameworks.broker import app_at
+from real.frameworks.flags import flags
 from support.waiting import until
 
 directory = Path(os.environ["DATA"]).parent

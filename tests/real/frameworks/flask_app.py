@@ -6,7 +6,7 @@ import os
 
 from flask import Flask
 
-from frameworks.coordination import here
+from real.frameworks.coordination import here
 
 app = Flask(__name__)
 

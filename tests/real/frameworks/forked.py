@@ -1,6 +1,6 @@
 """An application that is preloaded by a server's parent process, whose coordinators stay active during each fork.
 
-Each worker serves one request, and returns the result of `opening.forking.use`.
+Each worker serves one request, and returns the result of `real.opening.forking.use`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from opening.forking import forker, use
+from real.opening.forking import forker, use
 
 _parent = forker(os.environ["DATA"])
 heres = _parent.__enter__()

@@ -1,4 +1,4 @@
-"""`frameworks.forked` in a Celery pool: each task runs in a newly forked process, and reports to a file."""
+"""`real.frameworks.forked` in a Celery pool: each task runs in a newly forked process, and reports to a file."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from pathlib import Path
 from billiard.util import set_pdeathsig
 from celery.signals import worker_process_init
 
-from frameworks.broker import app_at
-from frameworks.forked import heres
-from opening.forking import use
+from real.frameworks.broker import app_at
+from real.frameworks.forked import heres
+from real.opening.forking import use
 
 directory = Path(os.environ["DATA"]).parent
 app = app_at(directory)

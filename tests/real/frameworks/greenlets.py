@@ -1,6 +1,6 @@
 """Uses coord in a process that gevent has patched, and prints the results.
 
-Run it with `python -m gevent.monkey --module frameworks.greenlets DIRECTORY`.
+Run it with `python -m gevent.monkey --module real.frameworks.greenlets DIRECTORY`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import shlex
 from contextlib import ExitStack
 from pathlib import Path
 
-from frameworks.server import Server, environment
+from real.frameworks.server import Server, environment
 from support.pages import blocks, read, run_shell
 from support.ports import free_addresses
 

@@ -1,4 +1,4 @@
-"""``python -m frameworks.run_uwsgi OPTION ...`` is equivalent to the `uwsgi` command."""
+"""``python -m real.frameworks.run_uwsgi OPTION ...`` is equivalent to the `uwsgi` command."""
 
 import sys
 

@@ -23,7 +23,7 @@ from support.waiting import MAX_WAIT
 
 # By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
 UWSGI = (
-    "frameworks.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
+    "real.frameworks.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
     f"--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --binary-path '{sys.executable}'"
 )
 

@@ -5,19 +5,19 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from frameworks.broker import app_at
+from real.frameworks.broker import app_at
 
 app = app_at(
     Path(os.environ["DATA"]).parent,
-    coordinator="frameworks.coordination:here",
-    beat_schedule={"count": {"task": "frameworks.tasks.count", "schedule": 0.3}},
+    coordinator="real.frameworks.coordination:here",
+    beat_schedule={"count": {"task": "real.frameworks.tasks.count", "schedule": 0.3}},
 )
 
 
 @app.task
 def count() -> None:
     """Count the runs of each process."""
-    from frameworks.coordination import here
+    from real.frameworks.coordination import here
 
     with here.lock("one at a time"):
         here.config.update(f"count/{os.getpid()}", lambda number: number + 1, default=0)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 from support.waiting import until
 
 pytest.importorskip("celery")
@@ -19,11 +19,11 @@ pytest.importorskip("celery")
 
 def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
     scheduler = "coord.contrib.celery.LeaderScheduler"
-    beat = ["celery", "-A", "frameworks.tasks", "beat", "-S", scheduler, "--loglevel", "info", "--pidfile", ""]
+    beat = ["celery", "-A", "real.frameworks.tasks", "beat", "-S", scheduler, "--loglevel", "info", "--pidfile", ""]
     worker = [
         "celery",
         "-A",
-        "frameworks.tasks",
+        "real.frameworks.tasks",
         "worker",
         "--concurrency",
         "2",

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.machines import SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
-from frameworks.server import Server
+from real.frameworks.machines import SAVE, UNIT, Machines, unit_command, unit_setting, unit_variables
+from real.frameworks.server import Server
 from support.pages import run_shell
 from support.waiting import MAX_WAIT
 

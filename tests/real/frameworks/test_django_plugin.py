@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from frameworks.server import environment
+from real.frameworks.server import environment
 from support.pages import blocks, read
 from support.waiting import LONG_WAIT
 

@@ -9,7 +9,7 @@ from datetime import datetime
 
 import pytest
 
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 from support.checkout import ROOT
 from support.waiting import until
 

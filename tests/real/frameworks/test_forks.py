@@ -1,6 +1,6 @@
 """Servers that preload the application and then fork workers, while the parent's coordinators are in various states.
 
-COORD_FORKS=50 runs the long version. `opening.test_fork` tests the same for direct calls of `fork`.
+COORD_FORKS=50 runs the long version. `real.opening.test_fork` tests the same for direct calls of `fork`.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server
-from opening.forking import CASES, Found, expected, place
-from opening.test_fork import ROUNDS
+from real.frameworks.server import Server
+from real.opening.forking import CASES, Found, expected, place
+from real.opening.test_fork import ROUNDS
 from support.waiting import until
 
 #: Returns the results of `ROUNDS` workers.
@@ -25,7 +25,7 @@ Ask = Callable[[], list[Found]]
 def by_gunicorn(directory: Path) -> tuple[Server, Ask]:
     """Each worker answers one request, and is replaced."""
     options = ["--preload", "--workers", "2", "--max-requests", "1", "--bind", "unix:{socket}"]
-    server = Server(directory, "gunicorn", "frameworks.forked", *options)
+    server = Server(directory, "gunicorn", "real.frameworks.forked", *options)
 
     def ask() -> list[Found]:
         results = [server.get() for _ in range(ROUNDS)]
@@ -37,10 +37,10 @@ def by_gunicorn(directory: Path) -> tuple[Server, Ask]:
 
 def by_celery(directory: Path) -> tuple[Server, Ask]:
     """Each process of the pool does one task, and is replaced."""
-    from frameworks.broker import app_at
+    from real.frameworks.broker import app_at
 
     options = ["--concurrency", "2", "--max-tasks-per-child", "1", "--without-gossip", "--without-mingle"]
-    server = Server(directory, "celery", "-A", "frameworks.forked_tasks", "worker", *options)
+    server = Server(directory, "celery", "-A", "real.frameworks.forked_tasks", "worker", *options)
 
     def ask() -> list[Found]:
         app = app_at(directory)

@@ -8,15 +8,17 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 
 
 @pytest.mark.slow
 def test_django(directory: Path) -> None:
     pytest.importorskip("django")
-    assert "no issues" in run("-m", "frameworks.django_app", "check", DATA=str(directory / "data"))
+    assert "no issues" in run("-m", "real.frameworks.django_app", "check", DATA=str(directory / "data"))
     assert not (directory / "data").exists(), "a command starts nothing"
-    with Server(directory, "gunicorn", "frameworks.django_app", "--bind", "unix:{socket}", "--workers", "2") as server:
+    with Server(
+        directory, "gunicorn", "real.frameworks.django_app", "--bind", "unix:{socket}", "--workers", "2"
+    ) as server:
         _, requests = server.ask_all(2)
         assert server.stop() == 0, server.log()
     with coord.open(data_dir=server.data, registry=None) as here:
@@ -26,7 +28,7 @@ def test_django(directory: Path) -> None:
 def test_flask_and_its_reloader(directory: Path) -> None:
     pytest.importorskip("flask")
     with Server(
-        directory, "flask", "--app", "frameworks.flask_app", "run", "--debug", "--host", "unix://{socket}"
+        directory, "flask", "--app", "real.frameworks.flask_app", "run", "--debug", "--host", "unix://{socket}"
     ) as server:
         served, requests = server.ask_all(1)
         assert server.process.pid not in served

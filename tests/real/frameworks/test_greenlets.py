@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 from support.waiting import until
 
 
@@ -19,7 +19,7 @@ def available(library: str) -> None:
 
 def test_gevent(directory: Path) -> None:
     available("gevent")
-    assert run("-m", "gevent.monkey", "--module", "frameworks.greenlets", str(directory / "d")).splitlines() == [
+    assert run("-m", "gevent.monkey", "--module", "real.frameworks.greenlets", str(directory / "d")).splitlines() == [
         "while it started, others ran: True",
         "while it wrote, others ran: True",
         "a greenlet waits for a lock: True",

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
@@ -32,7 +32,7 @@ def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> 
     options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
     # gunicorn kills the workers at this timeout, and a killed worker does not release its lock.
     more = ["--graceful-timeout", f"{MAX_WAIT:.0f}", *["--preload"] * preload]
-    with Server(directory, "gunicorn", "frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
+    with Server(directory, "gunicorn", "real.frameworks.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
         seen, asked = server.ask_all(3)
         # All workers are replaced.
         server.process.send_signal(signal.SIGHUP)

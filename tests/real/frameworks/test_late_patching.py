@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from coord._platform.forks import SETTLE_SECONDS
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 from support.waiting import until
 
 _WITHOUT_HELPER = """

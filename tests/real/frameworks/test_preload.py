@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.waiting import until
 
 
@@ -30,7 +30,7 @@ def test_gunicorn(directory: Path, module: str, kind: str) -> None:
     if not all(map(find_spec, ("gunicorn", "gevent"))):
         pytest.skip("gunicorn or gevent is not installed")
     options = ["--preload", "--worker-class", kind, "--bind", "unix:{socket}"]
-    with Server(directory, "gunicorn", f"frameworks.{module}", *options) as server:
+    with Server(directory, "gunicorn", f"real.frameworks.{module}", *options) as server:
         worker = server.get()["pid"]
         assert any(name.endswith(f"-{worker}") for name in set_flag_once_joined(server))
         until(lambda: server.get() == {"pid": worker, "flags": {"flags/checkout": "new"}}, "the worker has the flag")
@@ -42,10 +42,10 @@ def test_gunicorn(directory: Path, module: str, kind: str) -> None:
 
 def test_celery(directory: Path) -> None:
     pytest.importorskip("celery")
-    from frameworks.broker import app_at
+    from real.frameworks.broker import app_at
 
     options = ["--concurrency", "1", "--without-gossip", "--without-mingle"]
-    with Server(directory, "celery", "-A", "frameworks.flags_tasks", "worker", *options) as server:
+    with Server(directory, "celery", "-A", "real.frameworks.flags_tasks", "worker", *options) as server:
         set_flag_once_joined(server)
         app_at(directory).send_task("report")
         until((directory / "report").exists, "the task reports")

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: to
 def test_driver_scenarios() -> None:
     # In a subprocess, because tooz imports eventlet, which then warns at every fork.
     done = subprocess.run(
-        [sys.executable, "-m", "frameworks.tooz_driver"],
+        [sys.executable, "-m", "real.frameworks.tooz_driver"],
         capture_output=True,
         text=True,
         env={**os.environ, "PYTHONPATH": search_path()},

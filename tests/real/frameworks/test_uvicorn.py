@@ -7,13 +7,15 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server
+from real.frameworks.server import Server
 
 pytest.importorskip("uvicorn")
 
 
 def test_workers_share_one_member(directory: Path) -> None:
-    with Server(directory, "uvicorn", "frameworks.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
+    with Server(
+        directory, "uvicorn", "real.frameworks.asgi:application", "--uds", "{socket}", "--workers", "3"
+    ) as server:
         _, requests = server.ask_all(3)
         server.stop()
         assert "Traceback" not in server.log()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.waiting import until
 
 pytest.importorskip("pyuwsgi")
@@ -23,7 +23,13 @@ pytest.importorskip("pyuwsgi")
 def test_workers_share_one_member(directory: Path, option: tuple[str, ...]) -> None:
     options = ["--master", "--processes", "3", "--enable-threads", "--die-on-term", *option]
     with Server(
-        directory, "frameworks.run_uwsgi", "--http-socket", "{socket}", "--module", "frameworks.wsgi", *options
+        directory,
+        "real.frameworks.run_uwsgi",
+        "--http-socket",
+        "{socket}",
+        "--module",
+        "real.frameworks.wsgi",
+        *options,
     ) as server:
         _, asked = server.ask_all(3)
         assert server.get()["count"] == asked + 1
@@ -31,7 +37,7 @@ def test_workers_share_one_member(directory: Path, option: tuple[str, ...]) -> N
 
 
 def start(directory: Path, rule: str, *options: str, **variables: str) -> Server:
-    command = ["frameworks.run_uwsgi", "--http-socket", "{socket}", "--module", "frameworks.uwsgi_startup"]
+    command = ["real.frameworks.run_uwsgi", "--http-socket", "{socket}", "--module", "real.frameworks.uwsgi_startup"]
     return Server(directory, *command, "--master", "--processes", "2", *options, variables={"RULE": rule, **variables})
 
 

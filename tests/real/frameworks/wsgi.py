@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from frameworks.coordination import here
+from real.frameworks.coordination import here
 
 lock = here.lock("x", fenced=True)
 

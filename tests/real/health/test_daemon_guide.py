@@ -11,8 +11,8 @@ import sys
 import pytest
 
 import coord
-from cli.harness import parsed, run
-from health.hosts import SECRET, Processes, get
+from real.cli.harness import parsed, run
+from real.health.hosts import SECRET, Processes, get
 from support.node_group import STEADY
 from support.pages import blocks, read
 from support.ports import free_port

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from coord._reporting import work_problems as work
-from health.hosts import NAMES, SECRET, Hosts
+from real.health.hosts import NAMES, SECRET, Hosts
 from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, until

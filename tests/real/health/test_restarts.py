@@ -4,7 +4,7 @@ import coord
 from coord._consensus.storage.liveness import LivenessLock
 from coord._consensus.wire.version import NEWEST
 from coord._member.survey import Survey
-from health.hosts import Processes
+from real.health.hosts import Processes
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

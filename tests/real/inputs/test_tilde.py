@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import coord
-from cli.harness import output
-from inputs.conftest import Nodes
+from real.cli.harness import output
+from real.inputs.conftest import Nodes
 from support.waiting import MAX_WAIT
 
 MEMBERS = {"Node": coord.Node, "process": partial(coord.Node, mode="process"), "open": coord.open}

@@ -3,9 +3,9 @@
 import pytest
 
 import coord
-from cli.harness import run
 from coord._consensus.security.keys import generate
 from coord._member.clients import queries
+from real.cli.harness import run
 from support.node_group import STEADY
 from support.ports import free_addresses
 

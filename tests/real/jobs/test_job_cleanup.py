@@ -11,9 +11,9 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import run
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import records
+from real.cli.harness import run
 
 SMALL = coord.Options(max_keys=32)
 PERIODS = [f"{number:02}" for number in range(35)]

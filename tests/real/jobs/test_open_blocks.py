@@ -13,7 +13,7 @@ from coord._features import finishing
 from coord._features.calls.caller import caller_of
 from coord._features.locks import closing
 from coord._process import shutdown
-from frameworks import server
+from real.frameworks import server
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

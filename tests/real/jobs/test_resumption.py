@@ -10,11 +10,11 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import output
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import resumption
 from coord._features.jobs.invocation import JobInvocation
 from coord._records.job_keys import ended_paths
+from real.cli.harness import output
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

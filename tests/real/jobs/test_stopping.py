@@ -11,7 +11,7 @@ import pytest
 import coord
 import coord.aio
 from coord._features.calls.caller import caller_of
-from frameworks import server
+from real.frameworks import server
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

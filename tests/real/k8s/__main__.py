@@ -16,11 +16,11 @@ from functools import partial
 from pathlib import Path
 
 from coord._platform.clock import clock
-from elastic.fleet import python_environment
-from k8s import images, isolation, programs, scenarios
-from k8s.application import Application
-from k8s.cluster import Cluster
-from k8s.load import Load
+from real.elastic.fleet import python_environment
+from real.k8s import images, isolation, programs, scenarios
+from real.k8s.application import Application
+from real.k8s.cluster import Cluster
+from real.k8s.load import Load
 
 _NAMES = [*(scenario.__name__ for scenario in scenarios.DEPLOYMENT), "statefulset"]
 
@@ -100,7 +100,7 @@ def main() -> int:
     programs.download(tools)
     archive = images.build(tools, directory / "images")
     variables = {"PATH": programs.search_path(tools), "HOME": str(directory), "TMPDIR": str(directory)}
-    command = [sys.executable, "-m", "k8s", *sys.argv[1:], "--inside", *map(str, (directory, tools, archive))]
+    command = [sys.executable, "-m", "real.k8s", *sys.argv[1:], "--inside", *map(str, (directory, tools, archive))]
     code = isolation.run(command, directory, python_environment(directory) | variables)
     if code or options.keep:
         for path in directory.iterdir():

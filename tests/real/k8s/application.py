@@ -8,9 +8,9 @@ import re
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from elastic.fleet import request
-from elastic.pod_history import Hold, Write
-from k8s.cluster import Cluster, has_condition, wait
+from real.elastic.fleet import request
+from real.elastic.pod_history import Hold, Write
+from real.k8s.cluster import Cluster, has_condition, wait
 
 WEB_PORT, _METRICS_PORT = 8000, 9464
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from coord._platform.clock import clock
-from k8s.images import PAUSE_IMAGE
+from real.k8s.images import PAUSE_IMAGE
 
 T = TypeVar("T")
 

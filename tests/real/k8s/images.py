@@ -14,8 +14,8 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-from k8s import programs
-from k8s.guide import EXAMPLE, IMAGE
+from real.k8s import programs
+from real.k8s.guide import EXAMPLE, IMAGE
 from support.checkout import ROOT
 
 PAUSE_IMAGE = "example.com/pause:1"

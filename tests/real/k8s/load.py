@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from coord._platform.clock import clock
-from elastic import pod_history
-from elastic.fleet import request
-from elastic.pod_history import Write
-from k8s.application import WEB_PORT, Application, Pod
-from k8s.guide import REPORT_SECONDS
+from real.elastic import pod_history
+from real.elastic.fleet import request
+from real.elastic.pod_history import Write
+from real.k8s.application import WEB_PORT, Application, Pod
+from real.k8s.guide import REPORT_SECONDS
 
 #: Seconds between two requests of one client, and for which a pod that did not respond is avoided.
 _PAUSE, _EJECTED = 0.1, 10.0

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable
 
 from coord._platform.clock import clock
-from k8s import guide
-from k8s.application import Application
-from k8s.cluster import Cluster, wait
-from k8s.load import Load
+from real.k8s import guide
+from real.k8s.application import Application
+from real.k8s.cluster import Cluster, wait
+from real.k8s.load import Load
 from support.pages import shell_variables
 
 Scenario = Callable[[Application, Load], None]

@@ -22,15 +22,15 @@ pytest.importorskip("flask")
 pytest.importorskip("gunicorn")
 
 import coord
-from cli.harness import run
-from elastic.fleet import request
-from frameworks.server import Server, environment
-from k8s.guide import CONTAINER, EXAMPLE, STATEFUL_CONTAINER, variables_of
+from real.cli.harness import run
+from real.elastic.fleet import request
+from real.frameworks.server import Server, environment
+from real.k8s.guide import CONTAINER, EXAMPLE, STATEFUL_CONTAINER, variables_of
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 

@@ -10,8 +10,8 @@ import pytest
 pytest.importorskip("yaml")
 
 from coord._process import shutdown
-from k8s import guide, isolation
-from k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
+from real.k8s import guide, isolation
+from real.k8s.guide import BUDGET, CONTAINER, DEPLOYMENT, EXAMPLE, HEADLESS, POD, REPORT_SECONDS, WEB, variables_of
 
 
 def test_the_manifests_match_the_application_and_the_harness() -> None:

@@ -8,8 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from campaigns.faults.network import Namespaces
-from links.delay_line import DEVICE
+from real.campaigns.faults.network import Namespaces
+from real.links.delay_line import DEVICE
 from support.waiting import until
 
 MEMBERS = "abc"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.faults.network import namespaces_allowed
-from links.hosts import CLIENT_HOST, Hosts
-from links.worker import VALUE_BYTES
+from real.campaigns.faults.network import namespaces_allowed
+from real.links.hosts import CLIENT_HOST, Hosts
+from real.links.worker import VALUE_BYTES
 from support.waiting import until
 
 DOCUMENTS = 24

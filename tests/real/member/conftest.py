@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from node.conftest import directory, make_group, three  # noqa: F401  # fixtures
+from real.node.conftest import directory, make_group, three  # noqa: F401  # fixtures
 from support.node_group import Group
 from support.raw_client import RawClient
 

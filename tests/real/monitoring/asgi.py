@@ -1,4 +1,4 @@
-"""The application of `frameworks.asgi`, with its own `/metrics`. The response is JSON, to identify the worker."""
+"""The application of `real.frameworks.asgi`, with its own `/metrics`. The response is JSON, to identify the worker."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 
 from prometheus_client import generate_latest
 
-from frameworks import asgi
+from real.frameworks import asgi
 
 
 async def application(scope, receive, send):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from frameworks.broker import app_at
-from frameworks.coordination import here
+from real.frameworks.broker import app_at
+from real.frameworks.coordination import here
 
 app = app_at(Path(os.environ["DATA"]).parent)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.disk import SmallDisk
-from monitoring.prometheus import ScrapedGroup
+from real.campaigns.faults.disk import SmallDisk
+from real.monitoring.prometheus import ScrapedGroup
 from support.waiting import until
 
 #: The alert thresholds assume the default election timeout. These options make locks expire and disks fill sooner.

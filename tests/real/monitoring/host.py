@@ -6,8 +6,8 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from monitoring.exposition import Page
-from opening.harness import SMALL, HostProcess, ManyProcesses
+from real.monitoring.exposition import Page
+from real.opening.harness import SMALL, HostProcess, ManyProcesses
 
 MEMBER_UP = {"coord_up": 1, "coord_raft_is_leader": 1}
 

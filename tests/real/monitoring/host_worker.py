@@ -1,4 +1,4 @@
-"""A worker of `coord.open` or a client, with the default registry. It is controlled like `processes.member`, but serves
+"""A worker of `coord.open` or a client, with the default registry. It is controlled like `real.processes.member`, but serves
 one request at a time on its main thread, so that it can fork and exit as an application does."""
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from contextlib import suppress
 from prometheus_client import REGISTRY, CollectorRegistry, generate_latest, multiprocess
 
 import coord
-from opening.worker import Worker
-from processes.member import answer, say
+from real.opening.worker import Worker
+from real.processes.member import answer, say
 
 
 class ScrapedWorker(Worker):

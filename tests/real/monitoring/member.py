@@ -1,11 +1,11 @@
-"""A member like `processes.member` that exports all metrics of its process, and whose application can be CPU-bound."""
+"""A member like `real.processes.member` that exports all metrics of its process, and whose application can be CPU-bound."""
 
 from __future__ import annotations
 
 import prometheus_client
 
-from campaigns.starved.host import Host
-from processes import member
+from real.campaigns.starved.host import Host
+from real.processes import member
 
 
 class Requests(Host):

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from coord._platform.clock import clock
-from processes.harness import Group
+from real.processes.harness import Group
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 

@@ -9,7 +9,7 @@ import pytest
 from coord.metrics import dashboard
 from coord.metrics.alerts import ALERTS, render
 from coord.metrics.families import FAMILIES
-from monitoring.series import (
+from real.monitoring.series import (
     AT,
     HEALTHY,
     OVERWRITTEN,

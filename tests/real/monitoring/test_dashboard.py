@@ -14,8 +14,8 @@ from coord._client.counters import Counters
 from coord.cli.main import main
 from coord.metrics.dashboard import ROWS, render
 from coord.metrics.families import FAMILIES, client_sample
-from monitoring.prometheus import PROGRAM, Prometheus, ScrapedGroup
-from monitoring.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
+from real.monitoring.prometheus import PROGRAM, Prometheus, ScrapedGroup
+from real.monitoring.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
 from support.ports import free_addresses
 from support.waiting import until
 

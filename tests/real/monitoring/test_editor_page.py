@@ -11,8 +11,8 @@ from selenium.webdriver import Keys
 
 import coord
 from coord.contrib import dashboard
-from monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
-from mounting.viewer import patient_actions  # noqa: F401
+from real.monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
+from real.mounting.viewer import patient_actions  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import until
 

@@ -13,9 +13,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from coord.metrics.alerts import render
-from monitoring import faults
-from monitoring.faults import LoadedGroup
-from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
+from real.monitoring import faults
+from real.monitoring.faults import LoadedGroup
+from real.monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
 from support.ports import free_addresses
 from support.waiting import LONG_WAIT, until
 

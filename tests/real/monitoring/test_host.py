@@ -11,11 +11,11 @@ from urllib.request import urlopen
 
 import pytest
 
-from conformance.holds import in_thread
-from frameworks.server import Server, run
-from monitoring.exposition import WRITES, Page, above, await_values
-from monitoring.host import MEMBER_UP, ScrapedProcess, new_host, work_done
-from processes.harness import MemberGone
+from real.conformance.holds import in_thread
+from real.frameworks.server import Server, run
+from real.monitoring.exposition import WRITES, Page, above, await_values
+from real.monitoring.host import MEMBER_UP, ScrapedProcess, new_host, work_done
+from real.processes.harness import MemberGone
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -44,7 +44,7 @@ def test_the_port_and_every_registry_show_all_workers():
 @pytest.mark.slow
 @pytest.mark.skipif(find_spec("uvicorn") is None, reason="uvicorn is not installed")
 def test_every_uvicorn_worker_serves_the_metrics_of_all():
-    command = ("uvicorn", "monitoring.asgi:application", "--uds", "{socket}", "--workers", "4")
+    command = ("uvicorn", "real.monitoring.asgi:application", "--uds", "{socket}", "--workers", "4")
     with tempfile.TemporaryDirectory(prefix="coord") as directory, Server(Path(directory), *command) as server:
         workers, requests = server.ask_all(4)
         expected = {"coord_named_lock_hold_seconds_count{name=one at a time}": requests}
@@ -65,10 +65,10 @@ def test_every_uvicorn_worker_serves_the_metrics_of_all():
 
 @pytest.mark.skipif(find_spec("celery") is None, reason="celery is not installed")
 def test_celery_workers_that_exit_after_each_task_lose_no_counts():
-    command = ("celery", "-A", "monitoring.celery_app", "worker", "--concurrency=2", "--max-tasks-per-child=1")
+    command = ("celery", "-A", "real.monitoring.celery_app", "worker", "--concurrency=2", "--max-tasks-per-child=1")
     with new_host(name=None) as host, Server(host.directory, *command, "--without-gossip", "--without-mingle"):
         (observer,) = host.start()
-        run("-m", "monitoring.celery_app", DATA=str(host.data))
+        run("-m", "real.monitoring.celery_app", DATA=str(host.data))
         await_values(observer.scrape, work_done(4))
 
 

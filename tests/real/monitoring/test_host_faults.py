@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from monitoring.exposition import await_values
-from monitoring.host import MEMBER_UP, new_host, work_done
+from real.monitoring.exposition import await_values
+from real.monitoring.host import MEMBER_UP, new_host, work_done
 
 
 def busy(count):

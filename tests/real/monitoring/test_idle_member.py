@@ -10,8 +10,8 @@ from prometheus_client import CollectorRegistry
 import coord
 from coord.metrics import shared
 from coord.metrics.files import MetricsDirectory
-from monitoring.exposition import await_values
-from monitoring.host import new_host
+from real.monitoring.exposition import await_values
+from real.monitoring.host import new_host
 from support.waiting import until
 
 

@@ -14,8 +14,8 @@ from coord._client.outage import Outage
 from coord._features.calls import outage_monitor
 from coord._platform import logs
 from coord._process.coordinators import serving
-from frameworks.conftest import directory  # noqa: F401
-from frameworks.server import run
+from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.server import run
 from support.pages import without_load_warnings
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from campaigns.faults.disk import FaultyDisk
-from campaigns.faults.member import FaultyNode
 from coord._member.metric_values import metric_values_of
+from real.campaigns.faults.disk import FaultyDisk
+from real.campaigns.faults.member import FaultyNode
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -28,12 +28,12 @@ from coord._features.dashboard.job_cache import JOB_CACHE, JobCache
 from coord._records.timetable import Timetable
 from coord.contrib import dashboard
 from coord.health import Health
-from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
-from mounting.viewer import patient_actions  # noqa: F401
+from real.monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
+from real.mounting.viewer import patient_actions  # noqa: F401
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 PREFIX = "/admin/coord"
 

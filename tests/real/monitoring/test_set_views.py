@@ -9,15 +9,15 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 import coord
-from cli.harness import error_line, output, parsed
 from coord._backends import metric_readers
 from coord._features.calls.caller import caller_of
 from coord._features.dashboard.job_rows import job_details
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
 from coord.contrib import dashboard
-from monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
-from schedules.sets import FUTURE
+from real.cli.harness import error_line, output, parsed
+from real.monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
+from real.schedules.sets import FUTURE
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

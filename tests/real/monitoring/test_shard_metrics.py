@@ -3,8 +3,8 @@
 import os
 import signal
 
-from monitoring.exposition import await_values
-from monitoring.host import new_host
+from real.monitoring.exposition import await_values
+from real.monitoring.host import new_host
 
 ITEMS, UNOWNED, OWNED, WAITING = (f"coord_shards_{what}" for what in ("items", "unowned", "owned", "waiting"))
 MOVES = "coord_shards_moves_total"

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import pytest
 
 import coord
-from commits.databases import Database
 from coord._member.report import Report
 from coord._reporting import work_problems as work
 from coord.testing.participants import HookedParticipant
-from monitoring.browser import HOSTILE, Page, browser, chromium, run_job, store_schedule  # noqa: F401
-from processes.harness import Group
+from real.monitoring.browser import HOSTILE, Page, browser, chromium, run_job, store_schedule  # noqa: F401
+from real.processes.harness import Group
+from simulated.commits.databases import Database
 from support.ports import free_addresses, free_port
 from support.waiting import MAX_WAIT, until
 

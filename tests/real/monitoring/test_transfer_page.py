@@ -7,8 +7,8 @@ from __future__ import annotations
 import coord
 from coord._features.dashboard import actions
 from coord.contrib import dashboard
-from monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
-from mounting.viewer import patient_actions  # noqa: F401
+from real.monitoring.browser import HOSTILE, Page, browser, chromium, serving  # noqa: F401
+from real.mounting.viewer import patient_actions  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -13,9 +13,9 @@ import pytest
 
 from coord._consensus.security.keys import generate
 from coord.metrics.alerts import render
-from monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
-from opening.harness import SMALL, HostProcess
-from schedules.outage import LONG_PERIOD, key_after_outage
+from real.monitoring.prometheus import FASTER, PROGRAM, Prometheus, unexpected
+from real.opening.harness import SMALL, HostProcess
+from real.schedules.outage import LONG_PERIOD, key_after_outage
 from support.ports import free_addresses, free_port
 from support.waiting import until
 

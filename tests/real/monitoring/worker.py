@@ -16,8 +16,8 @@ import prometheus_client
 import coord
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from opening.worker import Worker
-from processes.member import say, serve
+from real.opening.worker import Worker
+from real.processes.member import say, serve
 
 INTERVAL = 0.2
 

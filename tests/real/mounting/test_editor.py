@@ -8,9 +8,9 @@ import httpx
 import pytest
 
 import coord
-from cli.deployments import STORES, Group, Servers
 from coord.metrics import http
-from mounting.viewer import Viewer, patient_actions  # noqa: F401
+from real.cli.deployments import STORES, Group, Servers
+from real.mounting.viewer import Viewer, patient_actions  # noqa: F401
 from support.node_group import STEADY
 
 #: The stored value, the user's text and the new value. None means that the text is refused.

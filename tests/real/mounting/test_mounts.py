@@ -17,9 +17,9 @@ import coord
 import coord.aio
 import coord.contrib.flask
 from coord.contrib import dashboard
-from frameworks.conftest import directory  # noqa: F401
-from frameworks.server import Server, run
-from mounting.viewer import Viewer, over_socket, patient_actions  # noqa: F401
+from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.server import Server, run
+from real.mounting.viewer import Viewer, over_socket, patient_actions  # noqa: F401
 from support.checkout import ROOT
 from support.node_group import STEADY
 from support.slow import slow_after

@@ -25,7 +25,7 @@ from coord._reporting import work_problems as work
 from coord._reporting.facts import facts_in
 from coord.contrib import dashboard
 from coord.metrics import http
-from mounting.viewer import YEARLY, Viewer, declare_failing_once, patient_actions  # noqa: F401
+from real.mounting.viewer import YEARLY, Viewer, declare_failing_once, patient_actions  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

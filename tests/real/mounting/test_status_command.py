@@ -10,16 +10,16 @@ import time
 import pytest
 
 import coord
-from cli.harness import output, parsed
 from coord._backends.control import operations
 from coord._consensus.machine.gate import Gate
-from etcd.conftest import shared_etcd  # noqa: F401
-from frameworks.conftest import directory  # noqa: F401
-from mounting.viewer import Viewer, declare_failing_once, patient_actions  # noqa: F401
-from postgres.conftest import url  # noqa: F401
+from real.cli.harness import output, parsed
+from real.etcd.conftest import shared_etcd  # noqa: F401
+from real.frameworks.conftest import directory  # noqa: F401
+from real.mounting.viewer import Viewer, declare_failing_once, patient_actions  # noqa: F401
+from real.postgres.conftest import url  # noqa: F401
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 
 def lines_from(start, *flags):

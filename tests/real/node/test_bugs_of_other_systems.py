@@ -10,7 +10,7 @@ import threading
 import pytest
 
 import coord
-from other_systems.harness import must
+from simulated.other_systems.harness import must
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

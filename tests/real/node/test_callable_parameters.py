@@ -19,11 +19,11 @@ import pytest
 import coord
 import coord.aio
 import coord.testing
-from commits.databases import Database
 from coord._client.lease import JEOPARDY
 from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._features.calls.caller import caller_of
+from simulated.commits.databases import Database
 from support.node_group import QUICK, STEADY
 from support.public_parameters import parameters
 from support.shard_workers import short_delays  # noqa: F401

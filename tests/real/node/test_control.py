@@ -13,8 +13,6 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import error_line, output
-from cli.holding import HoldClient
 from coord._backends.control import operations
 from coord._backends.control.client import ControlClient
 from coord._backends.control.errors import CommandError
@@ -23,7 +21,9 @@ from coord._backends.control.protocol import receive_frame, send_frame
 from coord._member.lease_file import read_leases
 from coord._platform import logs
 from coord._platform.clock import clock
-from node.test_lifecycle import coord_threads, needs_proc, open_files, run
+from real.cli.harness import error_line, output
+from real.cli.holding import HoldClient
+from real.node.test_lifecycle import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.

@@ -10,8 +10,8 @@ import threading
 import pytest
 
 import coord
-from cli.harness import output
 from coord.testing import Group
+from real.cli.harness import output
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from cli.harness import run
 from coord.transports.curve import new_secret, public_of
+from real.cli.harness import run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

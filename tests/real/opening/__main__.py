@@ -9,7 +9,7 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from opening.campaign import run, table
+from real.opening.campaign import run, table
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coord._platform.clock import clock
-from opening.harness import HostProcess, ManyProcesses
+from real.opening.harness import HostProcess, ManyProcesses
 from support.waiting import until
 
 #: The key that all processes increment.

@@ -1,4 +1,4 @@
-"""Forks at different moments, and lists the file descriptors of each child. `opening.fork_scenarios` runs these."""
+"""Forks at different moments, and lists the file descriptors of each child. `real.opening.fork_scenarios` runs these."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import coord
-from opening.scenario import in_child, open_here, scenario
+from real.opening.scenario import in_child, open_here, scenario
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -20,8 +20,8 @@ from typing import Any
 import pytest
 
 import coord
-from opening import descriptor_scenarios  # noqa: F401 - adds its scenarios
-from opening.scenario import SCENARIOS, in_child, open_here, scenario
+from real.opening import descriptor_scenarios  # noqa: F401 - adds its scenarios
+from real.opening.scenario import SCENARIOS, in_child, open_here, scenario
 from support.waiting import MAX_WAIT, until
 
 

@@ -1,6 +1,6 @@
 """Forks while coordinators are in every state, and prints what the children observed.
 
-Run as a program, so that nothing of the test runner is forked: `python -m opening.forking DIRECTORY WAY ROUNDS`.
+Run as a program, so that nothing of the test runner is forked: `python -m real.opening.forking DIRECTORY WAY ROUNDS`.
 """
 
 from __future__ import annotations

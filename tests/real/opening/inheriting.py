@@ -1,6 +1,6 @@
 """A forked child uses its parent's config map, locks and elections, and prints the results.
 
-Run as a program: `python -m opening.inheriting DIRECTORY`.
+Run as a program: `python -m real.opening.inheriting DIRECTORY`.
 """
 
 from __future__ import annotations

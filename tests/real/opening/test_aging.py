@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from opening import aging
+from real.opening import aging
 from support.checkout import search_path
 
 

@@ -24,7 +24,7 @@ from coord._platform import processes
 from coord._platform.clock import clock
 from coord._platform.processes import ExitWatcher, ProcessIdentity, ProcessRegistry, this_process
 from coord.transports.poller import wait_readable
-from opening.harness import ManyProcesses
+from real.opening.harness import ManyProcesses
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import output
 from coord.transports import socket_paths
-from opening.conftest import SMALL, Opener
+from real.cli.harness import output
+from real.opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 

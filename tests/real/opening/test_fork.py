@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from opening.forking import WAYS, expected
+from real.opening.forking import WAYS, expected
 from support.checkout import search_path
 
 #: More forks find rarer races.
@@ -37,13 +37,13 @@ def test_a_child_attaches_or_raises_as_configured(tmp_path: Path, way: str) -> N
     forked = way in FORKING
     # A child that inherits nothing behaves the same in every round.
     rounds = ROUNDS if forked else 1
-    reported = json.loads(run("-m opening.forking", str(tmp_path / "d"), way, str(rounds)))
+    reported = json.loads(run("-m real.opening.forking", str(tmp_path / "d"), way, str(rounds)))
     each = expected(forked)
     assert reported == {"found": [each] * rounds, "counts": [rounds * (what == "attached") for what in each]}
 
 
 def test_objects_created_before_the_fork_work_in_the_child(tmp_path: Path) -> None:
-    assert run("-m opening.inheriting", str(tmp_path / "d")).splitlines() == [
+    assert run("-m real.opening.inheriting", str(tmp_path / "d")).splitlines() == [
         "config: 1",
         "lock of the parent: None",
         "lock once it is free: True",

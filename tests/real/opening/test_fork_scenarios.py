@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from opening.fork_scenarios import SCENARIOS
+from real.opening.fork_scenarios import SCENARIOS
 from support.checkout import search_path
 
 
@@ -17,7 +17,7 @@ from support.checkout import search_path
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], None]]:
     """Return a function that runs one scenario. They share a program, because starting it takes most of the time."""
     errors = tmp_path_factory.mktemp("forks") / "stderr"
-    command, env = [sys.executable, "-m", "opening.fork_scenarios"], {**os.environ, "PYTHONPATH": search_path()}
+    command, env = [sys.executable, "-m", "real.opening.fork_scenarios"], {**os.environ, "PYTHONPATH": search_path()}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with errors.open("a") as stderr, subprocess.Popen(command, env=env, text=True, stderr=stderr, **pipes) as program:
 

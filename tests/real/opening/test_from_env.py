@@ -15,19 +15,19 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import STEADY, Process, environment, error_line, output, run
 from coord._backends.helper import Helper
 from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
 from coord.environment import command_variables
 from coord.testing import in_memory
+from real.cli.harness import STEADY, Process, environment, error_line, output, run
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.checkout import ROOT, TESTS
 from support.etcd_servers import Etcd
 from support.node_group import QUICK
 from support.ports import free_addresses, free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 SECRET = "17" * 32
 

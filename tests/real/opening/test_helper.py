@@ -18,7 +18,6 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from cli.harness import Process
 from coord._backends import host as host_member
 from coord._backends.helper import Helper, from_row, to_row
 from coord._backends.host import HostMember
@@ -26,8 +25,9 @@ from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
 from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
-from opening.conftest import Opener
-from opening.harness import SMALL, ManyProcesses
+from real.cli.harness import Process
+from real.opening.conftest import Opener
+from real.opening.harness import SMALL, ManyProcesses
 from support.waiting import MAX_WAIT, until
 
 

@@ -13,7 +13,7 @@ from textwrap import dedent
 import pytest
 
 import coord
-from opening.test_helper import gone
+from real.opening.test_helper import gone
 from support.fork_server import run_forked
 from support.ports import free_port
 from support.waiting import until

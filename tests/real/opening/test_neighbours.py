@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 import coord
-from cli.holding import HoldClient
 from coord._backends.control.listener import address_in
 from coord._consensus.machine import command_checks, commands
 from coord._consensus.raft.batch import ENTRY_OVERHEAD_BYTES
@@ -29,6 +28,7 @@ from coord._member.lease_file import LeaseFile
 from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.processes import ProcessRegistry, this_process
+from real.cli.holding import HoldClient
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

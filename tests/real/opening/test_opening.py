@@ -19,7 +19,6 @@ import prometheus_client
 import pytest
 
 import coord
-from cli.harness import output
 from coord._backends import host as host_member
 from coord._backends.helper import Helper
 from coord._backends.host import ATTACH, HostMember, attach_address
@@ -27,7 +26,8 @@ from coord._client.loop import Loop
 from coord._platform.clock import clock
 from coord.opening import Opened
 from coord.transports import socket_paths
-from opening.conftest import SMALL, Opener
+from real.cli.harness import output
+from real.opening.conftest import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.

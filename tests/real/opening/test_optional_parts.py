@@ -17,12 +17,12 @@ from coord._member.replica import Replica
 from coord._member.report import Report
 from coord._reporting.monitor import ProblemMonitor
 from coord.metrics import export, http, siblings
-from health.hosts import get
-from opening.conftest import SMALL
-from opening.test_from_env import deployment  # noqa: F401
+from real.health.hosts import get
+from real.opening.conftest import SMALL
+from real.opening.test_from_env import deployment  # noqa: F401
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.ports import free_port
 from support.waiting import until
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 WARNING = "for metrics and health checks"
 

@@ -17,9 +17,9 @@ import pytest
 
 import coord
 from coord._platform.clock import clock
-from opening.campaign import run, table
-from opening.harness import SMALL, HostProcess, ManyProcesses
-from processes.harness import MemberGone
+from real.opening.campaign import run, table
+from real.opening.harness import SMALL, HostProcess, ManyProcesses
+from real.processes.harness import MemberGone
 from support.ports import free_addresses
 from support.waiting import until
 

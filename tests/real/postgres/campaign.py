@@ -17,13 +17,13 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from campaigns.command import Runner, table
-from campaigns.parent import call_all
-from postgres.campaign_checks import check_locks, check_writes
-from postgres.campaign_harness import LARGE_VALUES, Deployment
-from postgres.campaign_scenarios import SCENARIOS, add_worker, recover
+from real.campaigns.command import Runner, table
+from real.campaigns.parent import call_all
+from real.postgres.campaign_checks import check_locks, check_writes
+from real.postgres.campaign_harness import LARGE_VALUES, Deployment
+from real.postgres.campaign_scenarios import SCENARIOS, add_worker, recover
+from real.transactions.databases import Postgres
 from support.releases import PREVIOUS
-from transactions.databases import Postgres
 
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")
 #: A scenario with fewer holds or acknowledged writes has shown nothing.

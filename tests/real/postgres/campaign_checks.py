@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from campaigns.deployed import checks
-from campaigns.faults.record import Recorded, read_records
 from coord.testing import history, linearizability, revisions
+from real.campaigns.deployed import checks
+from real.campaigns.faults.record import Recorded, read_records
 
 
 def check_locks(deployment):

@@ -9,14 +9,14 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from campaigns.parent import ScriptProcess
 from coord._platform.clock import clock
+from real.campaigns.parent import ScriptProcess
+from real.transactions.databases import dsn, program
+from real.transactions.pgbouncer import PgBouncer
+from real.transactions.proxy import Proxy
+from real.transactions.standby import Standby
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
-from transactions.databases import dsn, program
-from transactions.pgbouncer import PgBouncer
-from transactions.proxy import Proxy
-from transactions.standby import Standby
 
 #: The size of a large value in bytes, and the options that permit it.
 LARGE = 1_000_000
@@ -46,7 +46,7 @@ class Link(Proxy):
 
 
 class WorkerProcess(ScriptProcess):
-    """Runs `postgres.worker.Worker`. All of its connections go through `link`."""
+    """Runs `real.postgres.worker.Worker`. All of its connections go through `link`."""
 
     def __init__(self, name, directory, port, is_pooled, release, skew, **settings):
         self.is_older = release is not None

@@ -10,12 +10,12 @@ from contextlib import suppress
 from functools import partial
 
 import coord
-from campaigns.parent import call_all
 from coord._platform.clock import clock
-from postgres.campaign_harness import GRANT_WAIT, LARGE
-from postgres.campaign_servers import SmallDiskPostgres, SteppedPostgres
+from real.campaigns.parent import call_all
+from real.postgres.campaign_harness import GRANT_WAIT, LARGE
+from real.postgres.campaign_servers import SmallDiskPostgres, SteppedPostgres
+from real.transactions.databases import Postgres
 from support.waiting import MAX_WAIT, until
-from transactions.databases import Postgres
 
 HOUR = 3600
 #: The session TTL of a holder that must outlast a fault on a busy machine.

@@ -10,8 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
+from real.transactions.databases import Postgres
 from support.waiting import MAX_WAIT
-from transactions.databases import Postgres
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
 FAKETIME_MISSING = "needs libfaketime, from Debian's package faketime"

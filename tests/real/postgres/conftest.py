@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 import coord
+from real.transactions.conftest import pgbouncer, postgres, postgres_template  # noqa: F401
 from support.waiting import MAX_WAIT
-from transactions.conftest import pgbouncer, postgres, postgres_template  # noqa: F401
 
 
 @pytest.fixture

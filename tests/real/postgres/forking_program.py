@@ -5,8 +5,8 @@ import sys
 from contextlib import suppress
 
 import coord
+from real.transactions import databases
 from support.waiting import MAX_WAIT, until
-from transactions import databases
 
 here = coord.from_env()
 if sys.argv[1] == "gevent":

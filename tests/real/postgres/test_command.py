@@ -13,12 +13,12 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from cli.harness import Process, environment, error_line, output, parsed, run, run_forked
 from coord.cli.main import main
+from real.cli.harness import Process, environment, error_line, output, parsed, run, run_forked
+from real.transactions.databases import program
+from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
-from transactions.databases import program
-from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 
 PASSWORD = "s3cr3t-pa55"
 

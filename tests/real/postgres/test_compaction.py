@@ -6,8 +6,8 @@ import pytest
 
 import coord
 from coord._backends.postgres import snapshots, sql
-from postgres.campaign_harness import LARGE, LARGE_VALUES
-from postgres.worker_fixtures import deploy  # noqa: F401
+from real.postgres.campaign_harness import LARGE, LARGE_VALUES
+from real.postgres.worker_fixtures import deploy  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 # ruff: noqa: F811

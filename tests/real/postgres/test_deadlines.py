@@ -13,8 +13,8 @@ from coord._backends.postgres import sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Fetch, Part, Read, RowId, Save
+from real.transactions import databases
 from support.waiting import MAX_WAIT, until
-from transactions import databases
 
 REQUESTS = {
     "read": Read(RowId()),

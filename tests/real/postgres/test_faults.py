@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from campaigns.parent import call_all
-from postgres.campaign_checks import check_locks, check_writes
-from postgres.campaign_harness import LARGE_VALUES
-from postgres.worker_fixtures import deploy  # noqa: F401
+from real.campaigns.parent import call_all
+from real.postgres.campaign_checks import check_locks, check_writes
+from real.postgres.campaign_harness import LARGE_VALUES
+from real.postgres.worker_fixtures import deploy  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 # ruff: noqa: F811

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.server import Server, run
+from real.frameworks.server import Server, run
 from support.checkout import TESTS
 from support.slow import slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until

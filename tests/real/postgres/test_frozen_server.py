@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from cli.harness import run
 from coord._backends.postgres import direct
+from real.cli.harness import run
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT
 

@@ -23,12 +23,12 @@ from coord._backends.postgres.address import parse
 from coord._features.calls import outage_monitor
 from coord._platform import logs
 from coord._process.coordinators import start_threads
+from real.transactions import databases
+from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
+from real.transactions.standby import Standby
 from support.certificates import certificate
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
-from transactions import databases
-from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
-from transactions.standby import Standby
 
 PASSWORD = "hunter2 p@ss/'\\%,ü"
 

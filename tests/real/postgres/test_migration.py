@@ -10,8 +10,6 @@ from dataclasses import replace
 import pytest
 
 import coord
-from cli.harness import Process, error_line, output, parsed, run_forked
-from cli.harness import run as run_command
 from coord._backends.postgres import direct, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.link import Read, RowId
@@ -23,6 +21,8 @@ from coord._consensus.machine.transaction_table import COMMITTED, Decision
 from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
 from coord.cli.snapshot import read_file, write_file
+from real.cli.harness import Process, error_line, output, parsed, run_forked
+from real.cli.harness import run as run_command
 from support.checkout import ROOT
 from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until

@@ -15,12 +15,12 @@ from unittest import mock
 import pytest
 
 import coord
-from cli.harness import error_line, parsed, run, run_forked, run_process
 from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
 from coord._features.elections.campaign import Campaign
 from coord.cli.move_postgres import PostgresTarget
-from schedules.sets import check_items, store_items
+from real.cli.harness import error_line, parsed, run, run_forked, run_process
+from real.schedules.sets import check_items, store_items
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

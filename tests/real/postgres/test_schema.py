@@ -12,14 +12,14 @@ import psycopg
 import pytest
 
 import coord
-from cli.harness import output
 from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
-from postgres.test_command import findings
+from real.cli.harness import output
+from real.postgres.test_command import findings
+from real.transactions.databases import Postgres, program
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
-from transactions.databases import Postgres, program
 
 OLD_WORKER = """
 import sys, coord

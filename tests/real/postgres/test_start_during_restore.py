@@ -8,8 +8,8 @@ import pytest
 import coord
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.login import log_in
+from real.transactions.databases import program
 from support.waiting import MAX_WAIT
-from transactions.databases import program
 
 
 def test_a_login_waits_until_the_restore_has_finished(postgres, url, connect):

@@ -13,9 +13,9 @@ from coord._backends.postgres import restore, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Read, RowId
-from postgres.test_command import findings
+from real.postgres.test_command import findings
+from real.transactions.standby import Standby
 from support.waiting import LONG_WAIT, until
-from transactions.standby import Standby
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 

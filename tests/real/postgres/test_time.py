@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from postgres.worker_fixtures import deploy  # noqa: F401
+from real.postgres.worker_fixtures import deploy  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 # ruff: noqa: F811

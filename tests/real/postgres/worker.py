@@ -10,13 +10,13 @@ import time
 from contextlib import suppress
 
 import coord
-from campaigns.child import run_child
-from campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
 from coord._consensus.wire.version import NEWEST
 from coord._features.calls.caller import caller_of
 from coord._member import epoch
 from coord._platform.clock import clock
 from coord.testing import history
+from real.campaigns.child import run_child
+from real.campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
 from support.waiting import MAX_WAIT
 
 #: Seconds between two checks of a hold.

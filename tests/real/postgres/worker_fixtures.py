@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from postgres.campaign_harness import Deployment
-from postgres.campaign_servers import FAKETIME, FAKETIME_MISSING, SteppedPostgres
-from transactions.databases import Postgres
+from real.postgres.campaign_harness import Deployment
+from real.postgres.campaign_servers import FAKETIME, FAKETIME_MISSING, SteppedPostgres
+from real.transactions.databases import Postgres
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from processes.harness import Group, MemberProcess
+from real.processes.harness import Group, MemberProcess
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

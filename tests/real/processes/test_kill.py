@@ -10,9 +10,9 @@ import random
 import time
 from pathlib import Path
 
-from processes.harness import Group, MemberProcess
-from processes.history import History
-from processes.workload import Workload
+from real.processes.harness import Group, MemberProcess
+from real.processes.history import History
+from real.processes.workload import Workload
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from processes.harness import Group
+from real.processes.harness import Group
 from support.waiting import until
 
 #: Long enough that a busy machine causes no election. A follower probes the leader after a fifth of the timeout.

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from processes.harness import Group, MemberGone, MemberProcess
-from processes.history import History
+from real.processes.harness import Group, MemberGone, MemberProcess
+from real.processes.history import History
 from support.waiting import MAX_WAIT
 
 WRITERS = 6

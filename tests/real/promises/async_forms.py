@@ -5,8 +5,8 @@ import threading
 from contextlib import AsyncExitStack, suppress
 from datetime import datetime, timezone
 
-from promises.journal import OLD
-from promises.sync_forms import KEY, ONCE, RETRY_SECONDS, SCHEDULE, locks_of
+from real.promises.journal import OLD
+from real.promises.sync_forms import KEY, ONCE, RETRY_SECONDS, SCHEDULE, locks_of
 
 
 def _function(worker, kind):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from promises.journal import NEVER, ROWS, History
+from real.promises.journal import NEVER, ROWS, History
 
 #: The limit for a signal that races with another event. It is far below `session_grace`, but allows for a busy machine.
 SOON_SECONDS = 5.0

@@ -4,10 +4,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from promises import checker, faults, table
-from promises.backends import BACKENDS
-from promises.kinds import ALL
-from promises.scenario import Scenario, Stalled
+from real.promises import checker, faults, table
+from real.promises.backends import BACKENDS
+from real.promises.kinds import ALL
+from real.promises.scenario import Scenario, Stalled
 
 
 def check_column(directory, backend, fault, kinds=ALL, options=f"session_ttl={faults.SESSION_TTL}"):

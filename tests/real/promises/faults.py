@@ -5,8 +5,8 @@ import re
 import signal
 import time
 
-from promises.journal import OLD
-from promises.kinds import (
+from real.promises.journal import OLD
+from real.promises.kinds import (
     ALL,
     COMMANDS,
     PLAIN_JOBS,
@@ -15,7 +15,7 @@ from promises.kinds import (
     WATCHING_LEADER_LOOP,
     WATCHING_SESSION,
 )
-from promises.signals import LEADER_LOOP
+from real.promises.signals import LEADER_LOOP
 from support import pausing
 
 #: The shortened TTL, which is also the lock-delay. It leaves 4 s between `stopping` and the successor.

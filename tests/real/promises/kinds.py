@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from promises import async_forms, signals, sync_forms
+from real.promises import async_forms, signals, sync_forms
 
 
 @dataclass(frozen=True)

@@ -9,10 +9,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import coord
-from cli import harness
-from promises import checker
-from promises.journal import NEVER, NEW, OLD, Journal
-from promises.kinds import JOBS, KINDS
+from real.cli import harness
+from real.promises import checker
+from real.promises.journal import NEVER, NEW, OLD, Journal
+from real.promises.kinds import JOBS, KINDS
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
@@ -95,7 +95,15 @@ class Scenario(ExitStack):
         directory = self.journal.directory
         with (directory / f"{host}.log").open("ab") as log:
             self.workers[host] = subprocess.Popen(
-                [*self.backend.prefix(host), sys.executable, "-m", "promises.worker", directory, host, *self.kinds],
+                [
+                    *self.backend.prefix(host),
+                    sys.executable,
+                    "-m",
+                    "real.promises.worker",
+                    directory,
+                    host,
+                    *self.kinds,
+                ],
                 env=harness.environment(**variables),
                 cwd=directory,
                 stdin=subprocess.PIPE,

@@ -8,8 +8,8 @@ import time
 from contextlib import ExitStack
 from datetime import datetime, timezone
 
-from promises.journal import NEW, OLD
-from promises.work import POLL_SECONDS
+from real.promises.journal import NEW, OLD
+from real.promises.work import POLL_SECONDS
 
 KEY = "period"
 RETRY_SECONDS = 0.5

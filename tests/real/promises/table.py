@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 
-from promises import checker, faults, kinds
-from promises.backends import BACKENDS
-from promises.journal import History
+from real.promises import checker, faults, kinds
+from real.promises.backends import BACKENDS
+from real.promises.journal import History
 
 Check = Callable[[History, str], Iterator[str]]
 Fault = Callable[..., None]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from promises import faults, kinds, table
-from promises.column import check_column
+from real.promises import faults, kinds, table
+from real.promises.column import check_column
 
 pytestmark = [pytest.mark.alone, pytest.mark.slow]
 

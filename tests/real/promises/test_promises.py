@@ -8,8 +8,8 @@ runs all faults, on PostgreSQL and etcd too, and the partition with default opti
 
 import pytest
 
-from promises import faults, kinds, table
-from promises.column import check_column
+from real.promises import faults, kinds, table
+from real.promises.column import check_column
 from support.slow import slow, slow_after
 from support.waiting import MAX_WAIT
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from promises.journal import ROWS, Journal
+from real.promises.journal import ROWS, Journal
 
 POLL_SECONDS = 0.2
 #: How long a run continues after its signal. A handover that does not wait for the run is faster than that.

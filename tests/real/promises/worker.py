@@ -1,4 +1,4 @@
-"""One host's application, which runs several kinds of work: `python -m promises.worker DIRECTORY HOST KIND...`."""
+"""One host's application, which runs several kinds of work: `python -m real.promises.worker DIRECTORY HOST KIND...`."""
 
 import asyncio
 import inspect
@@ -16,9 +16,9 @@ from pathlib import Path
 
 import coord
 import coord.aio
-from promises import signals, work
-from promises.journal import OLD, Journal
-from promises.kinds import JOBS, KINDS
+from real.promises import signals, work
+from real.promises.journal import OLD, Journal
+from real.promises.kinds import JOBS, KINDS
 from support.waiting import MAX_WAIT
 
 REPEAT_SECONDS = 1.0

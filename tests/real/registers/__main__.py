@@ -10,7 +10,7 @@ from collections import defaultdict
 from itertools import pairwise
 from statistics import median
 
-from registers.harness import group_in
+from real.registers.harness import group_in
 
 ROUNDS = 5
 

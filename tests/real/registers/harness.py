@@ -1,10 +1,10 @@
-"""A group of the processes of `registers.member`."""
+"""A group of the processes of `real.registers.member`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from processes.harness import Group
+from real.processes.harness import Group
 
 
 def group_in(directory, **options):

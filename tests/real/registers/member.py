@@ -9,7 +9,7 @@ from contextlib import closing
 from functools import partial
 
 from coord._consensus.paxos import commit_protocol
-from processes import member
+from real.processes import member
 
 VALUE = b"x" * 256
 
@@ -48,7 +48,7 @@ class Served(member.Served):
         self._over.set()
 
     def offer(self, port, database):
-        from transactions.databases import connect, write
+        from real.transactions.databases import connect, write
 
         self._connect = partial(connect, "psycopg", port, database)
         self._node.transactions.register(database, connect=self._connect, work=write)
@@ -63,7 +63,7 @@ class Served(member.Served):
     def transact(self, key, cut_at=None, names=(), timeout=50.0, deaf=False):
         """cut_at: `cut` when this step of the commit protocol is about to be sent. deaf: for good, and both
         ways."""
-        from transactions.databases import write
+        from real.transactions.databases import write
 
         say = commit_protocol.CommitProtocol._send
 

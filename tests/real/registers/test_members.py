@@ -11,9 +11,9 @@ from prometheus_client import CollectorRegistry
 
 import coord
 import coord.aio
-from cli.harness import error_line, output, parsed
 from coord._consensus.paxos.operations import INCREMENT, SET
 from coord._member.clients import register_calls
+from real.cli.harness import error_line, output, parsed
 from support.ports import free_addresses
 from support.waiting import until
 

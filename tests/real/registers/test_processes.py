@@ -10,10 +10,10 @@ import pytest
 
 import coord
 from coord._consensus.paxos import commit_protocol
-from registers.harness import group_in
+from real.registers.harness import group_in
+from real.transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read, template
 from support.checkout import ROOT
 from support.waiting import MAX_WAIT, until
-from transactions.databases import INITDB, MISSING, Postgres, connect, dsn, read, template
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(2, marks=pytest.mark.slow)])

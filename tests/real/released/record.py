@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
-from released.behaviour import PROGRAMS, Behaviour, missing_modules, observe
+from real.released.behaviour import PROGRAMS, Behaviour, missing_modules, observe
 from support.releases import unpack
 
 RECORD = Path(__file__).with_name("stored") / "programs.json"

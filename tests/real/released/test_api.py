@@ -6,7 +6,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from cli.harness import environment
+from real.cli.harness import environment
 from support.checkout import search_path
 from support.waiting import LONG_WAIT
 
@@ -16,7 +16,7 @@ def test_the_recorded_api_still_exists(tmp_path):
     if missing := [name for name in ("celery", "django", "flask", "tooz") if not find_spec(name)]:
         pytest.skip(f"needs {', '.join(missing)}")
     # The check configures Django, so it needs its own process.
-    command = [sys.executable, "-Wignore", "-c", "from released.api import check; check()"]
+    command = [sys.executable, "-Wignore", "-c", "from real.released.api import check; check()"]
     variables = environment(PYTHONPATH=search_path())
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=2 * LONG_WAIT)
     assert done.returncode == 0, done.stderr

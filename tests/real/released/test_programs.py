@@ -8,9 +8,9 @@ import re
 
 import pytest
 
-from released.behaviour import EXITING, PROGRAMS, missing_modules, observe
-from released.differences import DIFFERENCES
-from released.record import load, observe_release
+from real.released.behaviour import EXITING, PROGRAMS, missing_modules, observe
+from real.released.differences import DIFFERENCES
+from real.released.record import load, observe_release
 from support.releases import PREVIOUS, RELEASE_0_7, RELEASE_0_8
 
 RECORD = load()

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.deployments import Servers
-from released.harness import STORED, Group, assert_same, covers, load, needs_clock
-from released.member import CHRISTMAS, ERA
+from real.cli.deployments import Servers
+from real.released.harness import STORED, Group, assert_same, covers, load, needs_clock
+from real.released.member import CHRISTMAS, ERA
 from support.etcd_servers import Etcd
 from support.waiting import LONG_WAIT, until
 
@@ -329,7 +329,7 @@ def restore(group, name, started=None):
 
     started: the SQL for the server's start time. With it, the rows look as if this server had written them.
     """
-    databases = pytest.importorskip("transactions.databases")
+    databases = pytest.importorskip("real.transactions.databases")
     url = group.enter_context(Servers()).postgresql
     script = lzma.decompress((STORED / f"{name}.sql.xz").read_bytes())
     if started:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import coord
-from remote.group import ClientGroup
+from real.remote.group import ClientGroup
 from support.node_group import STEADY
 
 

@@ -14,10 +14,10 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import output
 from coord._consensus.wire.client_messages import WATCHES_MAX
 from coord._member.clients import subscriptions
-from remote.entry_points import address_in, start
+from real.cli.harness import output
+from real.remote.entry_points import address_in, start
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

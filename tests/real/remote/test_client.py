@@ -14,7 +14,7 @@ import pytest
 
 import coord
 from coord._platform.clock import clock
-from remote.group import ClientGroup, PartitionableClient
+from real.remote.group import ClientGroup, PartitionableClient
 from support.node_group import QUICK, STEADY, await_renewal
 from support.waiting import MAX_WAIT, until
 

@@ -21,7 +21,7 @@ from coord._features.calls import inline_caller
 from coord._features.locks.hold import withdraw_or_release
 from coord._platform import gil
 from coord.transports import inline_connection
-from remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
+from real.remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
 from support import interruptions
 from support.waiting import MAX_WAIT, until
 

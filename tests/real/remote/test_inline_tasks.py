@@ -19,7 +19,7 @@ from coord._client.remote import engine as remote
 from coord._features.calls import inline_caller
 from coord.aio.bridge import Bridge
 from coord.transports.inline_connection import InlineConnection
-from remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
+from real.remote.inline import assert_nothing_is_left, blocked_loop, engine, inline_client
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="direct connections are made only there")

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import coord
-from processes.harness import Group, MemberProcess
-from remote.group import PartitionableClient
+from real.processes.harness import Group, MemberProcess
+from real.remote.group import PartitionableClient
 from support.node_group import await_renewal
 from support.waiting import MAX_WAIT, until
 

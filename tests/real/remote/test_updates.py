@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 import coord
-from remote.group import ClientGroup
+from real.remote.group import ClientGroup
 from support.waiting import until
 
 #: The lock at which updates of "count" queue.

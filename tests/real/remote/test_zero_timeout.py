@@ -13,11 +13,11 @@ import pytest
 
 import coord
 import coord.aio
-from cli.harness import error_line, output, run_forked
-from conformance.blocking import EventLoop
 from coord._features.cluster import Cluster
 from coord.testing import Group
-from remote.entry_points import address_in, start
+from real.cli.harness import error_line, output, run_forked
+from real.conformance.blocking import EventLoop
+from real.remote.entry_points import address_in, start
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT

@@ -21,14 +21,14 @@ import coord
 from coord._consensus.storage.files import OsFiles
 from coord._features.calls.caller import caller_of
 from coord._member.replica import member_of
-from reporting.full_stores import refusing_writes
-from reporting.sites import EMBEDDED, OPTIONS, RARELY, fail, set_thresholds
+from real.reporting.full_stores import refusing_writes
+from real.reporting.sites import EMBEDDED, OPTIONS, RARELY, fail, set_thresholds
+from real.transactions import databases
 from support.etcd_servers import Etcd
 from support.node_group import Group
 from support.ports import free_port
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT, until
-from transactions import databases
 
 _LARGE_VALUE = "x" * 60_000
 #: The grant delay depends on these options, and must outlast the test.

@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 
-from etcd.conftest import shared_etcd  # noqa: F401
-from postgres.conftest import url  # noqa: F401
-from reporting.sites import ETCD, POSTGRESQL, Site, set_thresholds
-from transactions.conftest import postgres, postgres_template  # noqa: F401
+from real.etcd.conftest import shared_etcd  # noqa: F401
+from real.postgres.conftest import url  # noqa: F401
+from real.reporting.sites import ETCD, POSTGRESQL, Site, set_thresholds
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 
 _numbers = itertools.count()
 

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 import coord
-from reporting.sites import RARELY, fail
+from real.reporting.sites import RARELY, fail
 from support.waiting import MAX_WAIT, until
 
 _LONG = timedelta(hours=12)

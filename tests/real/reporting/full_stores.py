@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
 
-from reporting.sites import ETCD
+from real.reporting.sites import ETCD
 from support.waiting import MAX_WAIT
 
 _FILL = """CREATE FUNCTION coord.refuse() RETURNS trigger LANGUAGE plpgsql AS

@@ -7,7 +7,7 @@ import re
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from reporting.sites import RARELY
+from real.reporting.sites import RARELY
 
 _REPLACEMENTS = (
     (r"(?s)Traceback \(most recent call last\):.*?\n *(?=OSError)", "<traceback> "),

@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from mounting.viewer import Viewer, patient_actions  # noqa: F401
-from reporting import normalize
-from reporting.eventful import populate
-from reporting.sites import BACKENDS, EMBEDDED, set_thresholds
+from real.mounting.viewer import Viewer, patient_actions  # noqa: F401
+from real.reporting import normalize
+from real.reporting.eventful import populate
+from real.reporting.sites import BACKENDS, EMBEDDED, set_thresholds
 from support.waiting import LONG_WAIT, until
 
 GOLDEN = Path(__file__).with_name("golden")

@@ -15,9 +15,9 @@ import pytest
 
 import coord
 from coord._reporting.problem_kinds import KINDS, MEMBER_KINDS
-from mounting.viewer import patient_actions  # noqa: F401
-from reporting import causes
-from reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
+from real.mounting.viewer import patient_actions  # noqa: F401
+from real.reporting import causes
+from real.reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
 from support.waiting import LONG_WAIT, until
 
 #: The sources of problems: `health().report()`, which the dashboard shows, and `coord status`.

@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 
 import coord
-from mounting.viewer import patient_actions  # noqa: F401
-from reporting import causes
-from reporting.full_stores import refusing_writes
-from reporting.sites import EMBEDDED, ETCD, POSTGRESQL, set_thresholds
+from real.mounting.viewer import patient_actions  # noqa: F401
+from real.reporting import causes
+from real.reporting.full_stores import refusing_writes
+from real.reporting.sites import EMBEDDED, ETCD, POSTGRESQL, set_thresholds
 from support.waiting import until
 
 

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import coord
-from frameworks.server import environment
-from health import test_daemon_guide as daemon
-from repository import test_deployment_guide as deployment
+from real.frameworks.server import environment
+from real.health import test_daemon_guide as daemon
+from real.repository import test_deployment_guide as deployment
 from support.pages import ROOT, blocks, read, shell_variables
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until

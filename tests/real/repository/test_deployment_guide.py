@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.pages import ROOT, blocks, read, run_shell
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until

@@ -25,7 +25,7 @@ from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of
 from coord.transports.zeromq import REASONS
-from frameworks.server import environment, run
+from real.frameworks.server import environment, run
 from support.pages import PAGES, ROOT, blocks, forked_output, read
 from support.waiting import until
 

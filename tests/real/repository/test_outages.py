@@ -15,9 +15,9 @@ from dataclasses import replace
 
 import pytest
 
-from repository.printed_programs import PROGRAMS, WORKER, Database, Running, ThreeHosts
-from transactions.conftest import postgres_template  # noqa: F401
-from transactions.databases import Postgres
+from real.repository.printed_programs import PROGRAMS, WORKER, Database, Running, ThreeHosts
+from real.transactions.conftest import postgres_template  # noqa: F401
+from real.transactions.databases import Postgres
 
 #: Longer than a session and its grace period.
 OUTAGE = 70

@@ -10,12 +10,12 @@ from urllib.parse import urlsplit
 import pytest
 
 import coord
-from conformance.deployment import deployment_for, loop_of
-from conformance.entry_points import ENTRY_POINTS
 from coord._features.calls import lost_terms
 from coord._features.calls.caller import caller_of
 from coord._features.calls.revocation import revoke
 from coord._features.locks.hold import is_lost, lapse, request_of
+from real.conformance.deployment import deployment_for, loop_of
+from real.conformance.entry_points import ENTRY_POINTS
 from support.node_group import STEADY
 from support.ports import free_port
 from support.tcp_proxy import TcpProxy

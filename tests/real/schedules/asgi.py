@@ -6,7 +6,7 @@ import asyncio
 import signal
 
 import coord.aio
-from schedules import worker
+from real.schedules import worker
 
 worker.set_up()
 here = worker.open_coordinator(coord.aio)

@@ -17,19 +17,25 @@ from typing import NamedTuple
 import coord
 from coord._consensus.security.keys import generate
 from coord._features.jobs.once import records
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.checkout import search_path
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
-_GUNICORN = "gunicorn", "schedules.wsgi:application", "--bind=unix:{socket}", "--timeout=0"
+_GUNICORN = "gunicorn", "real.schedules.wsgi:application", "--bind=unix:{socket}", "--timeout=0"
 #: The command of each kind of server. The other kinds, "processes" and "etcd", start each worker by itself.
 _SERVERS = {
-    "uvicorn": ("uvicorn", "schedules.asgi:application", "--uds={socket}"),
+    "uvicorn": ("uvicorn", "real.schedules.asgi:application", "--uds={socket}"),
     "gunicorn": _GUNICORN,
     "gunicorn-preload": (*_GUNICORN, "--preload"),
-    "gunicorn-asgi": ("gunicorn", "schedules.asgi:application", *_GUNICORN[2:], "-k", "uvicorn.workers.UvicornWorker"),
+    "gunicorn-asgi": (
+        "gunicorn",
+        "real.schedules.asgi:application",
+        *_GUNICORN[2:],
+        "-k",
+        "uvicorn.workers.UvicornWorker",
+    ),
 }
 
 
@@ -94,7 +100,7 @@ class Fleet(ExitStack):
                 self._launch(name, *_SERVERS[self.kind], f"--workers={workers}")
             else:
                 for _ in range(workers):
-                    self._launch(name, "schedules.plain")
+                    self._launch(name, "real.schedules.plain")
 
         def is_ready():
             assert all(server.process.poll() is None for server in self._servers[earlier:]), "a server has exited"

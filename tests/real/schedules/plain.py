@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 import coord
-from schedules import worker
+from real.schedules import worker
 
 worker.set_up()
 # The threads inherit the mask, so only `sigwait` receives the signal.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta, timezone
 
 from coord._records.names import has_item
-from schedules.outage import LONG_PERIOD
+from real.schedules.outage import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 
 #: Times of a single run that is due immediately, and of one that is not due during a test.

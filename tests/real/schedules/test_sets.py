@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from cli.harness import Process, run
-from schedules.sets import PAST, await_empty, check_items, store_items
+from real.cli.harness import Process, run
+from real.schedules.sets import PAST, await_empty, check_items, store_items
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 

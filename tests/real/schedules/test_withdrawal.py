@@ -8,7 +8,7 @@ import coord
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.definition import DECLARED, forget_timetables
 from coord._features.jobs.store import CoordinatorStore
-from schedules.outage import LONG_PERIOD, key_after_outage
+from real.schedules.outage import LONG_PERIOD, key_after_outage
 
 
 @pytest.mark.parametrize(("field", "is_kept"), [("next", False), ("renewed", True)], ids=["run ends", "worker starts"])

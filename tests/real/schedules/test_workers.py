@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from schedules.fleet import Fleet
+from real.schedules.fleet import Fleet
 
 #: A busy machine neither ends a session nor fails a call. Either could cause a legitimate second run.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}

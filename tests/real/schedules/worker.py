@@ -14,7 +14,7 @@ from pathlib import Path
 
 import coord
 from coord._platform import processes
-from schedules.outage import LONG_PERIOD, key_after_outage
+from real.schedules.outage import LONG_PERIOD, key_after_outage
 
 SETTINGS = json.loads(os.environ["SCHEDULING"])
 _DIRECTORY = Path(SETTINGS["directory"])

@@ -6,7 +6,7 @@ import os
 from wsgiref.simple_server import demo_app as application  # noqa: F401
 
 import coord
-from schedules import worker
+from real.schedules import worker
 
 worker.set_up()
 here = worker.open_coordinator(coord, on_fork="attach")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from security.secure_group import SecureGroup
+from real.security.secure_group import SecureGroup
 
 
 @pytest.fixture

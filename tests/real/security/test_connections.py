@@ -20,7 +20,7 @@ from coord._consensus.raft.messages import TimeoutNow
 from coord._consensus.security.keys import generate
 from coord._consensus.wire.peer_codec import encode
 from coord.transports.dialer import Dialer
-from security.secure_group import SecureGroup
+from real.security.secure_group import SecureGroup
 from support.node_group import STEADY
 from support.ports import free_port
 from support.tcp_proxy import TcpProxy

@@ -11,7 +11,7 @@ from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs import operations
 from coord._features.jobs.once import records
 from coord._features.jobs.store import CoordinatorStore
-from security.test_permissions import restricted_client  # noqa: F401
+from real.security.test_permissions import restricted_client  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 

@@ -12,7 +12,7 @@ import pytest
 import coord
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, Permissions, parse_permissions
 from coord._consensus.wire.version import NEWEST
-from security.secure_group import SecureGroup
+from real.security.secure_group import SecureGroup
 from support.waiting import MAX_WAIT, until
 
 Connect = Callable[..., coord.Client]

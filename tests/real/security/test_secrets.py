@@ -16,7 +16,7 @@ import pytest
 import coord
 from coord.opening import Opened
 from coord.transports.curve import new_secret, public_of
-from security.secure_group import SecureGroup
+from real.security.secure_group import SecureGroup
 
 #: In values, and in what is too large, of the wrong type, or not as somebody expects it.
 CANARY = "canary-5fb1a0c2"

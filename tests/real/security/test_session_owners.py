@@ -9,7 +9,7 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.wire.client_messages import ATTACHED, OPEN, OVER, Attach, AttachResponse, Renew, Renewed
 from coord._consensus.wire.frame import sender_name
-from security.secure_group import SecureGroup
+from real.security.secure_group import SecureGroup
 from support.node_group import STEADY
 from support.raw_client import RawClient
 from support.waiting import MAX_WAIT, until

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import coord
-from security.test_permissions import restricted_client  # noqa: F401
+from real.security.test_permissions import restricted_client  # noqa: F401
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import until
 

@@ -5,6 +5,6 @@ import os
 import dramatiq
 from dramatiq.brokers.stub import StubBroker
 
-import serving.worker  # noqa: F401
+import real.serving.worker  # noqa: F401
 
 dramatiq.set_broker(StubBroker(middleware=None if "DEFAULTS" in os.environ else []))

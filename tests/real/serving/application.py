@@ -7,7 +7,7 @@ import time
 
 import coord
 from coord._process.coordinators import serving
-from serving.notes import DATA, note
+from real.serving.notes import DATA, note
 
 # On a busy machine, the workers may take longer to start than a master normally waits for them.
 serving.UNSERVED_SECONDS = float(os.environ.get("UNSERVED_SECONDS", 300))

@@ -2,8 +2,8 @@
 
 from flask import Flask, current_app
 
-from serving.application import PLUGINS, here
-from serving.notes import note
+from real.serving.application import PLUGINS, here
+from real.serving.notes import note
 
 app = Flask(__name__)
 

@@ -4,7 +4,7 @@ import multiprocessing
 import signal
 import sys
 
-from serving.application import PLUGINS, here, task
+from real.serving.application import PLUGINS, here, task
 
 # A `coord.from_env` handle serves wherever `start` is called, so a spawned child must not reach the call.
 if __name__ == "__main__" or not PLUGINS:

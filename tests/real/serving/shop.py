@@ -5,7 +5,7 @@ import time
 from contextlib import asynccontextmanager
 
 import coord.aio
-from serving.notes import DATA, note
+from real.serving.notes import DATA, note
 
 here = coord.aio.from_env(data_dir=DATA)
 

@@ -3,8 +3,8 @@
 from celery import Celery
 from celery.signals import worker_ready
 
-from serving.application import PLUGINS, here, task
-from serving.notes import DATA
+from real.serving.application import PLUGINS, here, task
+from real.serving.notes import DATA
 
 app = Celery("jobs", broker=f"redis+socket://{DATA.with_name('redis')}")
 app.task(name="task")(task)

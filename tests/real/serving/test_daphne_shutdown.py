@@ -7,7 +7,7 @@ import sys
 import httpx
 import pytest
 
-from frameworks.server import environment
+from real.frameworks.server import environment
 from support.waiting import MAX_WAIT, until
 
 pytest.importorskip("daphne")

@@ -14,9 +14,9 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from frameworks.server import Server
-from serving.events import events
-from serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
+from real.frameworks.server import Server
+from real.serving.events import events
+from real.serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until
 
@@ -24,12 +24,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reas
 
 # The numbers of processes are set only where the default depends on the machine.
 SETUPS = {
-    "gunicorn": Setup("gunicorn serving.web:wsgi --bind unix:{socket}", 1),
-    "celery": Setup("celery --app serving.tasks worker --concurrency 2", 0),
-    "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 0),
-    "dramatiq": Setup("dramatiq serving.actors --processes 2", 2),
+    "gunicorn": Setup("gunicorn real.serving.web:wsgi --bind unix:{socket}", 1),
+    "celery": Setup("celery --app real.serving.tasks worker --concurrency 2", 0),
+    "rq": Setup("rq.cli worker -c real.serving.worker --url unix://{directory}/redis", 0),
+    "dramatiq": Setup("dramatiq real.serving.actors --processes 2", 2),
     "pyuwsgi": Setup(
-        "frameworks.run_uwsgi --master --http-socket {socket} --module serving.web:wsgi "
+        "real.frameworks.run_uwsgi --master --http-socket {socket} --module real.serving.web:wsgi "
         f"--binary-path '{sys.executable}'",
         1,
     ),

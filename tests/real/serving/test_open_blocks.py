@@ -10,15 +10,15 @@ from contextlib import contextmanager
 import pytest
 
 import coord
-from frameworks.server import Server
-from serving.events import events
+from real.frameworks.server import Server
+from real.serving.events import events
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
 PRELUDE = """
 import threading, time
 import coord
-from serving.notes import DATA, note
+from real.serving.notes import DATA, note
 
 here = coord.from_env(data_dir=DATA)
 

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 import pytest
 
 import coord
-from frameworks.server import UWSGI, Server
+from real.frameworks.server import UWSGI, Server
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 

@@ -15,8 +15,8 @@ from coord._features.coordinator import backend_of
 from coord._process import frameworks
 from coord._process.coordinators import serving
 from coord.contrib import asgi, wsgi
-from frameworks.server import Server
-from serving.test_rules import declare
+from real.frameworks.server import Server
+from real.serving.test_rules import declare
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
@@ -239,7 +239,7 @@ def test_a_uwsgi_master_without_fork_hooks_keeps_no_thread(directory, monkeypatc
     (directory / "shop.py").write_text(UWSGI)
     monkeypatch.chdir(directory)
     options = "--master", "--enable-threads", "--http-socket", "{socket}", "--module", "shop"
-    with Server(directory, "frameworks.run_uwsgi", *options) as server:
+    with Server(directory, "real.frameworks.run_uwsgi", *options) as server:
         until(lambda: "worker 1 reads True" in server.log() or "Traceback" in server.log())
         log = server.log()
     assert log.count("threads: 1\n") == 2, log

@@ -13,8 +13,8 @@ import coord
 from coord._platform import modules
 from coord._process import frameworks, gunicorn, instances, uwsgi
 from coord.contrib import _wsgi_start, wsgi
-from frameworks.server import Server, run
-from serving.test_rules import declare, script
+from real.frameworks.server import Server, run
+from real.serving.test_rules import declare, script
 from support.waiting import until
 
 

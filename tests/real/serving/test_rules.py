@@ -14,7 +14,7 @@ import coord
 from coord._features.calls.caller import caller_of
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import serving
-from frameworks.server import run
+from real.frameworks.server import run
 from support.waiting import until
 
 

@@ -20,12 +20,12 @@ from typing import NamedTuple
 
 import pytest
 
-from frameworks.server import UWSGI, Server, environment, run
-from serving.events import events
+from real.frameworks.server import UWSGI, Server, environment, run
+from real.serving.events import events
+from real.transactions import databases
+from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
-from transactions import databases
-from transactions.conftest import postgres, postgres_template  # noqa: F401
 
 BOTH = ("open", "from_env")
 PLUGIN = ("from_env",)
@@ -43,49 +43,49 @@ class Setup(NamedTuple):
     rules: tuple[str, ...] = BOTH
 
 
-GUNICORN = "gunicorn --config python:serving.gunicorn_config --bind unix:{socket}"
+GUNICORN = "gunicorn --config python:real.serving.gunicorn_config --bind unix:{socket}"
 UVICORN_WORKER = f"{GUNICORN} --worker-class uvicorn.workers.UvicornWorker --workers 2"
 WSGI_FILE = Path(__file__).with_name("project") / "wsgi.py"
 CELERY = "worker --pool prefork --concurrency 2 --max-tasks-per-child 1 --prefetch-multiplier 1 --without-mingle"
 SETUPS = {
-    "gunicorn": Setup(f"{GUNICORN} serving.web:wsgi --workers 2", 2, default=NEITHER),
-    "gunicorn-preload": Setup(f"{GUNICORN} serving.web:wsgi --workers 2 --preload", 2, default=BOTH),
-    "gunicorn-max-requests": Setup(f"{GUNICORN} serving.web:wsgi --max-requests 3 --preload", 1),
+    "gunicorn": Setup(f"{GUNICORN} real.serving.web:wsgi --workers 2", 2, default=NEITHER),
+    "gunicorn-preload": Setup(f"{GUNICORN} real.serving.web:wsgi --workers 2 --preload", 2, default=BOTH),
+    "gunicorn-max-requests": Setup(f"{GUNICORN} real.serving.web:wsgi --max-requests 3 --preload", 1),
     "gunicorn-max-requests-threads": Setup(
-        f"{GUNICORN} serving.web:wsgi --max-requests 3 --threads 2", 1, default=NEITHER
+        f"{GUNICORN} real.serving.web:wsgi --max-requests 3 --threads 2", 1, default=NEITHER
     ),
-    "gunicorn-uvicorn": Setup(f"{UVICORN_WORKER} serving.asgi:app", 2, default=NEITHER),
-    "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} serving.asgi:app --preload", 2),
-    "uvicorn": Setup("uvicorn serving.asgi:app --workers 2 --uds {socket}", 2, default=NEITHER),
+    "gunicorn-uvicorn": Setup(f"{UVICORN_WORKER} real.serving.asgi:app", 2, default=NEITHER),
+    "gunicorn-uvicorn-preload": Setup(f"{UVICORN_WORKER} real.serving.asgi:app --preload", 2),
+    "uvicorn": Setup("uvicorn real.serving.asgi:app --workers 2 --uds {socket}", 2, default=NEITHER),
     # With several workers, Hypercorn kills the others when the first has exited. coord logs a warning.
-    "hypercorn": Setup("hypercorn serving.asgi:app --bind unix:{socket}", 1),
-    "hypercorn-wsgi": Setup("hypercorn serving.web:wsgi --bind unix:{socket}", 1, default=NEITHER),
-    "daphne": Setup("daphne serving.asgi:app --unix-socket {socket}", 0, default=NEITHER),
-    "waitress": Setup("waitress --unix-socket {socket} serving.web:wsgi", 0, rules=PLUGIN),
-    "coord-worker": Setup("coord worker serving.application:here", 0),
-    "granian": Setup("granian serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2),
-    "uwsgi": Setup(f"{UWSGI} --module serving.web:wsgi", 2),
-    "uwsgi-lazy-apps": Setup(f"{UWSGI} --module serving.web:wsgi --lazy-apps", 2, default=NEITHER),
-    "uwsgi-fork-hooks": Setup(f"{UWSGI} --module serving.web:wsgi --py-call-uwsgi-fork-hooks", 2, default=NEITHER),
-    "flask-gunicorn": Setup(f"{GUNICORN} serving.flask_app:app --workers 2", 2),
-    "flask-gunicorn-preload": Setup(f"{GUNICORN} serving.flask_app:app --workers 2 --preload", 2, default=NEITHER),
-    "flask-reloader": Setup("flask --app serving.flask_app run --debug --port {port}", 1),
-    "celery": Setup(f"celery --app serving.tasks {CELERY}", 0, tasks=2),
-    "rq": Setup("rq.cli worker -c serving.worker --url unix://{directory}/redis", 0, tasks=1),
-    "dramatiq": Setup("dramatiq serving.actors --processes 2 --threads 1", 2),
+    "hypercorn": Setup("hypercorn real.serving.asgi:app --bind unix:{socket}", 1),
+    "hypercorn-wsgi": Setup("hypercorn real.serving.web:wsgi --bind unix:{socket}", 1, default=NEITHER),
+    "daphne": Setup("daphne real.serving.asgi:app --unix-socket {socket}", 0, default=NEITHER),
+    "waitress": Setup("waitress --unix-socket {socket} real.serving.web:wsgi", 0, rules=PLUGIN),
+    "coord-worker": Setup("coord worker real.serving.application:here", 0),
+    "granian": Setup("granian real.serving.web:wsgi --interface wsgi --workers 2 --uds {socket}", 2),
+    "uwsgi": Setup(f"{UWSGI} --module real.serving.web:wsgi", 2),
+    "uwsgi-lazy-apps": Setup(f"{UWSGI} --module real.serving.web:wsgi --lazy-apps", 2, default=NEITHER),
+    "uwsgi-fork-hooks": Setup(f"{UWSGI} --module real.serving.web:wsgi --py-call-uwsgi-fork-hooks", 2, default=NEITHER),
+    "flask-gunicorn": Setup(f"{GUNICORN} real.serving.flask_app:app --workers 2", 2),
+    "flask-gunicorn-preload": Setup(f"{GUNICORN} real.serving.flask_app:app --workers 2 --preload", 2, default=NEITHER),
+    "flask-reloader": Setup("flask --app real.serving.flask_app run --debug --port {port}", 1),
+    "celery": Setup(f"celery --app real.serving.tasks {CELERY}", 0, tasks=2),
+    "rq": Setup("rq.cli worker -c real.serving.worker --url unix://{directory}/redis", 0, tasks=1),
+    "dramatiq": Setup("dramatiq real.serving.actors --processes 2 --threads 1", 2),
     # A management command runs beside this server.
-    "django-wsgi": Setup(f"{GUNICORN} serving.project.wsgi --workers 2 --preload", 2, tasks=1),
-    "django-asgi": Setup("uvicorn serving.project.asgi:application --uds {socket}", 0),
-    "django-asgi-daphne": Setup("daphne serving.project.asgi:application --unix-socket {socket}", 0, rules=PLUGIN),
-    "django-asgi-channels": Setup("uvicorn serving.project.routing:application --uds {socket}", 0, rules=PLUGIN),
-    "django-worker": Setup("serving.project.manage coord worker", 0, rules=PLUGIN),
-    "django-uwsgi": Setup(f"{UWSGI} --module serving.project.wsgi --py-call-uwsgi-fork-hooks", 2),
+    "django-wsgi": Setup(f"{GUNICORN} real.serving.project.wsgi --workers 2 --preload", 2, tasks=1),
+    "django-asgi": Setup("uvicorn real.serving.project.asgi:application --uds {socket}", 0),
+    "django-asgi-daphne": Setup("daphne real.serving.project.asgi:application --unix-socket {socket}", 0, rules=PLUGIN),
+    "django-asgi-channels": Setup("uvicorn real.serving.project.routing:application --uds {socket}", 0, rules=PLUGIN),
+    "django-worker": Setup("real.serving.project.manage coord worker", 0, rules=PLUGIN),
+    "django-uwsgi": Setup(f"{UWSGI} --module real.serving.project.wsgi --py-call-uwsgi-fork-hooks", 2),
     "django-uwsgi-file": Setup(f"{UWSGI} --wsgi-file '{WSGI_FILE}' --lazy-apps", 2, default=NEITHER, rules=PLUGIN),
-    "django-reloader": Setup("serving.project.manage runserver 127.0.0.1:{port}", 1),
-    "django-celery": Setup(f"celery --app serving.project.celery {CELERY}", 0, tasks=2, rules=PLUGIN),
-    "pool-fork": Setup("serving.pool fork", 0, tasks=2, default=BOTH),
-    "pool-spawn": Setup("serving.pool spawn", 0, tasks=2, default=NEITHER),
-    "pool-forkserver": Setup("serving.pool forkserver", 0, tasks=2, default=NEITHER),
+    "django-reloader": Setup("real.serving.project.manage runserver 127.0.0.1:{port}", 1),
+    "django-celery": Setup(f"celery --app real.serving.project.celery {CELERY}", 0, tasks=2, rules=PLUGIN),
+    "pool-fork": Setup("real.serving.pool fork", 0, tasks=2, default=BOTH),
+    "pool-spawn": Setup("real.serving.pool spawn", 0, tasks=2, default=NEITHER),
+    "pool-forkserver": Setup("real.serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
 #: These rows start and stop the hosts that test_start_and_stop.py lacks.
 OLDEST = ("celery", "rq", "dramatiq", "django-reloader")
@@ -99,7 +99,7 @@ def marks(name, rule):
 
 ROWS = [pytest.param(name, rule, marks=marks(name, rule)) for name, setup in SETUPS.items() for rule in setup.rules]
 #: The words of a command that need a module of another name.
-MODULES = {"serving.asgi:app": "starlette", "frameworks.run_uwsgi": "pyuwsgi"}
+MODULES = {"real.serving.asgi:app": "starlette", "real.frameworks.run_uwsgi": "pyuwsgi"}
 #: The Django rows that have an event loop.
 ASYNC = ("django-asgi", "django-asgi-daphne", "django-asgi-channels", "django-worker")
 #: The leader loop and the shard items.
@@ -166,10 +166,10 @@ def send_tasks(name, server, variables, stack):
     elif name == "rq":
         with pytest.importorskip("redis").Redis(unix_socket_path=str(place)) as connection:
             for waits in (False, True):
-                pytest.importorskip("rq").Queue(connection=connection).enqueue("serving.application.task", waits)
+                pytest.importorskip("rq").Queue(connection=connection).enqueue("real.serving.application.task", waits)
     elif name == "django-wsgi":
-        script = "from serving.application import task; task()"
-        command = [sys.executable, "-m", "serving.project.manage", "shell", "--command", script]
+        script = "from real.serving.application import task; task()"
+        command = [sys.executable, "-m", "real.serving.project.manage", "shell", "--command", script]
         process = stack.enter_context(subprocess.Popen(command, env=environment(DATA=str(server.data), **variables)))
         stack.callback(process.kill)
 
@@ -235,7 +235,7 @@ def prepare(name, rule, directory, stack, request):
         server = request.getfixturevalue("postgres")
         for database in databases.NAMES:  # each row runs its own migrations
             server.ask("DROP OWNED BY app", database)
-        variables |= {"DJANGO_SETTINGS_MODULE": "serving.project.settings", "POSTGRES_PORT": str(server.port)}
+        variables |= {"DJANGO_SETTINGS_MODULE": "real.serving.project.settings", "POSTGRES_PORT": str(server.port)}
         if rule == "open" or name in (*ASYNC, "django-celery"):  # otherwise wsgi.py migrates
             run("-m", "django", "migrate", DATA=str(directory / "data"), **variables)
         if name == "django-wsgi":
@@ -252,7 +252,7 @@ def await_checks(name, rule, server):
         return any(count >= times for (_, each), count in Counter(events(server, "checked")).items() if each == kind)
 
     if "flask" in name:
-        until(lambda: has_run("serving.flask_app", 1), "a job has used the application")
+        until(lambda: has_run("real.serving.flask_app", 1), "a job has used the application")
     if "django" in name:
         until(lambda: has_run("sync", 2), "a job has reused the pools")
     if name in ASYNC and rule == "from_env":

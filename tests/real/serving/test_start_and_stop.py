@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import pytest
 
-from frameworks.server import UWSGI, Server
-from serving.events import events
+from real.frameworks.server import UWSGI, Server
+from real.serving.events import events
 from support.ports import free_port
 from support.waiting import until
 
@@ -31,37 +31,42 @@ NO_LIFESPAN = "has received no lifespan events"
 NO_SIGTERM = "does not handle SIGTERM"
 WITH_LIFESPAN = "migrated elected finished closed"
 ROWS = {
-    "gunicorn": Row("gunicorn serving.shop:flask() --bind unix:{socket}"),
-    "gunicorn-custom": Row("serving.shop"),
-    "uwsgi": Row(f"{UWSGI} --processes 1 --module serving.shop:flask()"),
+    "gunicorn": Row("gunicorn real.serving.shop:flask() --bind unix:{socket}"),
+    "gunicorn-custom": Row("real.serving.shop"),
+    "uwsgi": Row(f"{UWSGI} --processes 1 --module real.serving.shop:flask()"),
     "uwsgi-single": Row(
-        "frameworks.run_uwsgi --enable-threads --http-socket {socket} --module serving.shop:flask()", stop=signal.SIGINT
+        "real.frameworks.run_uwsgi --enable-threads --http-socket {socket} --module real.serving.shop:flask()",
+        stop=signal.SIGINT,
     ),
-    "granian": Row("granian serving.shop:flask --factory --interface wsgi --uds {socket}", needs_request=True),
+    "granian": Row("granian real.serving.shop:flask --factory --interface wsgi --uds {socket}", needs_request=True),
     "waitress": Row(
-        "waitress --unix-socket {socket} --call serving.shop:flask",
+        "waitress --unix-socket {socket} --call real.serving.shop:flask",
         needs_request=True,
         stop=signal.SIGINT,
         warning=NO_SIGTERM,
     ),
-    "flask": Row("flask --app serving.shop:flask run --port {port}", stop=signal.SIGINT),
+    "flask": Row("flask --app real.serving.shop:flask run --port {port}", stop=signal.SIGINT),
     "hypercorn-wsgi": Row(
-        "hypercorn serving.shop:flask() --bind unix:{socket}", needs_request=True, warning=NO_SIGTERM
+        "hypercorn real.serving.shop:flask() --bind unix:{socket}", needs_request=True, warning=NO_SIGTERM
     ),
-    "hypercorn-quart": Row("hypercorn serving.shop:quart() --bind unix:{socket}", WITH_LIFESPAN, warning=NO_SIGTERM),
-    "granian-asgi": Row("granian serving.shop:fastapi --factory --interface asgi --uds {socket}", WITH_LIFESPAN),
-    "uvicorn": Row("uvicorn serving.shop:fastapi --factory --uds {socket}", WITH_LIFESPAN),
+    "hypercorn-quart": Row(
+        "hypercorn real.serving.shop:quart() --bind unix:{socket}", WITH_LIFESPAN, warning=NO_SIGTERM
+    ),
+    "granian-asgi": Row("granian real.serving.shop:fastapi --factory --interface asgi --uds {socket}", WITH_LIFESPAN),
+    "uvicorn": Row("uvicorn real.serving.shop:fastapi --factory --uds {socket}", WITH_LIFESPAN),
     "uvicorn-no-lifespan": Row(
-        "uvicorn serving.shop:fastapi --factory --uds {socket} --lifespan off",
+        "uvicorn real.serving.shop:fastapi --factory --uds {socket} --lifespan off",
         "elected",
         needs_request=True,
         warning=NO_LIFESPAN,
     ),
-    "daphne": Row("daphne serving.shop:fastapi_app --unix-socket {socket}", "elected finished", needs_request=True),
-    "uvicorn-wsgi-adapter": Row(
-        "uvicorn serving.shop:flask_as_asgi --factory --uds {socket}", needs_request=True, stop=signal.SIGINT
+    "daphne": Row(
+        "daphne real.serving.shop:fastapi_app --unix-socket {socket}", "elected finished", needs_request=True
     ),
-    "worker": Row("coord worker serving.shop:flask"),
+    "uvicorn-wsgi-adapter": Row(
+        "uvicorn real.serving.shop:flask_as_asgi --factory --uds {socket}", needs_request=True, stop=signal.SIGINT
+    ),
+    "worker": Row("coord worker real.serving.shop:flask"),
 }
 
 

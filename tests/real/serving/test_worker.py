@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 import coord
-from frameworks.server import Server
+from real.frameworks.server import Server
 from support.waiting import MAX_WAIT, until
 
 PRELUDE = """

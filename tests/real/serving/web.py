@@ -1,6 +1,6 @@
 """The entry point for WSGI servers."""
 
-from serving.application import PLUGINS, here, wsgi  # noqa: F401
+from real.serving.application import PLUGINS, here, wsgi  # noqa: F401
 
 if PLUGINS:
     from coord.contrib.wsgi import serve

@@ -4,7 +4,7 @@ import os
 
 from redis.client import PubSub
 
-from serving.application import here
+from real.serving.application import here
 
 # At shutdown, RQ joins its subscriber thread, which may miss the wake-up and then sleeps for its whole interval.
 if "DEFAULTS" not in os.environ:

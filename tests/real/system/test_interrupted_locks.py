@@ -20,7 +20,7 @@ from coord._platform.statements import InterruptSafeCondition
 from coord._platform.threads import Dispatcher, ReentrantEvent
 from coord.metrics import collector, local
 from coord.metrics.periodic_writer import PeriodicWriter
-from frameworks.server import run
+from real.frameworks.server import run
 from support.interruptions import Interrupt, interrupt_everywhere
 from support.waiting import MAX_WAIT, until
 

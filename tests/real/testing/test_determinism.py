@@ -14,13 +14,13 @@ import msgpack
 import pytest
 
 import coord
-from simulation.case import Case
-from simulation.knobs import draw
+from simulated.simulation.case import Case
+from simulated.simulation.knobs import draw
 from support.checkout import search_path
 
 #: Short runs that together cover leases, snapshots, five members, bit rot and slow disks.
 _SEEDS = (1, 4, 7)
-_PROGRAM = f"from simulation.case import Case; print(*[Case(seed).trace_hash() for seed in {_SEEDS}])"
+_PROGRAM = f"from simulated.simulation.case import Case; print(*[Case(seed).trace_hash() for seed in {_SEEDS}])"
 
 
 @functools.cache

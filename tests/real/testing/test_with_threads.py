@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from testing import test_group
-from testing.test_group import group, make  # noqa: F401  # fixtures
+from simulated.testing import test_group
+from simulated.testing.test_group import group, make  # noqa: F401  # fixtures
 
 
 @pytest.fixture

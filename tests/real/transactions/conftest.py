@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 import coord
-from transactions import databases
-from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
-from transactions.standby import Standby
+from real.transactions import databases
+from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
+from real.transactions.standby import Standby
 
 #: The drivers as test parameters. By default, psycopg2 and marker mode are each tested, but not their combination.
 POSTGRESQL_CASES = ["psycopg", "psycopg2", "psycopg-marker", pytest.param("psycopg2-marker", marks=pytest.mark.slow)]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 
-from transactions.databases import Postgres, template
-from transactions.pgbouncer import PgBouncer
-from transactions.proxy import Proxy
-from transactions.standby import Standby
+from real.transactions.databases import Postgres, template
+from real.transactions.pgbouncer import PgBouncer
+from real.transactions.proxy import Proxy
+from real.transactions.standby import Standby
 
 
 class Deployment(ExitStack):

@@ -12,7 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from transactions.matrix import GRACE, SETUPS, Harness, cells
+from real.transactions.matrix import GRACE, SETUPS, Harness, cells
 
 #: Fewer would spend more CPU time on starting servers. More would leave one long batch at the end.
 BATCH_CELLS = 35

@@ -1,4 +1,4 @@
-"""A process of `transactions.latency`. It must use only the API that older revisions have."""
+"""A process of `real.transactions.latency`. It must use only the API that older revisions have."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from functools import partial
 
 from benchmarks import overhead_worker
-from transactions.databases import DRIVERS, connect, write
+from real.transactions.databases import DRIVERS, connect, write
 
 
 class Worker(overhead_worker.Worker):

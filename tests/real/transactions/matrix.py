@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import coord
 from coord._consensus.security.keys import generate
-from processes.harness import Group, MemberProcess
+from real.processes.harness import Group, MemberProcess
+from real.transactions.databases import DRIVERS, connect, make_sqlite, read
+from real.transactions.deployment import Deployment
+from real.transactions.proxy import Proxy
 from support.waiting import MAX_WAIT, until
-from transactions.databases import DRIVERS, connect, make_sqlite, read
-from transactions.deployment import Deployment
-from transactions.proxy import Proxy
 
 GRACE = 2.0
 #: A lasting fault gives recovery time to take over.

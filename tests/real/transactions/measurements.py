@@ -10,8 +10,8 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import coord
-from processes.harness import Group
-from transactions.databases import DRIVERS, Postgres, connect, make_sqlite, write
+from real.processes.harness import Group
+from real.transactions.databases import DRIVERS, Postgres, connect, make_sqlite, write
 
 ROUNDS = 1000
 

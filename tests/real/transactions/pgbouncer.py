@@ -8,9 +8,9 @@ from contextlib import ExitStack, suppress
 
 import psycopg
 
+from real.transactions.databases import NAMES, connect, dsn, make_server_directory, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
-from transactions.databases import NAMES, connect, dsn, make_server_directory, run
 
 PGBOUNCER = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
 PGBOUNCER_MISSING = "needs PgBouncer, from Debian's package pgbouncer"

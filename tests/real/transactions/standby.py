@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import subprocess
 
+from real.transactions.databases import Postgres, program
+from real.transactions.proxy import Proxy
 from support.waiting import until
-from transactions.databases import Postgres, program
-from transactions.proxy import Proxy
 
 _WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 

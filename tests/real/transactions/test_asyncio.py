@@ -24,9 +24,9 @@ from coord._process.coordinators.serving import KitMode
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import HookedParticipant
+from real.transactions import databases
+from real.transactions.async_drivers import asyncpg_dsn, engine_of, read, write
 from support.waiting import MAX_WAIT, until
-from transactions import databases
-from transactions.async_drivers import asyncpg_dsn, engine_of, read, write
 
 drivers = pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
 modes = pytest.mark.parametrize("mode", ["prepare", "marker"])

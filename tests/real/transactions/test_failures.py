@@ -15,14 +15,14 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from commits.databases import Database
 from coord._features.calls.remote_view import RemoteView
 from coord._platform import logs
+from real.transactions.databases import connect, make_sqlite, run, write
+from real.transactions.test_hosts import Row, leave_in_doubt
+from real.transactions.test_participants import on, on_postgres, transact
+from simulated.commits.databases import Database
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT
-from transactions.databases import connect, make_sqlite, run, write
-from transactions.test_hosts import Row, leave_in_doubt
-from transactions.test_participants import on, on_postgres, transact
 
 
 def engine_of(database):

@@ -19,11 +19,11 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from cli.harness import error_line, output, parsed
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
+from real.cli.harness import error_line, output, parsed
+from real.transactions.databases import dsn, write
 from support.waiting import MAX_WAIT, until
-from transactions.databases import dsn, write
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 

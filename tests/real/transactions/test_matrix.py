@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from transactions.databases import INITDB, MISSING
-from transactions.matrix import Harness
-from transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
+from real.transactions.databases import INITDB, MISSING
+from real.transactions.matrix import Harness
+from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
 SAMPLE = {
     ("psycopg", "direct"): [

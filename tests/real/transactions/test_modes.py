@@ -18,10 +18,10 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_ses
 
 import coord
 import coord.aio
-from commits.databases import Database
 from coord._features.transactions.participants.base import BestEffort
-from transactions.async_drivers import asyncpg_dsn, engine_of
-from transactions.databases import connect
+from real.transactions.async_drivers import asyncpg_dsn, engine_of
+from real.transactions.databases import connect
+from simulated.commits.databases import Database
 
 MODES = [None, "prepare", "marker", "best effort"]
 PREPARES, MARKS, BEST_EFFORT = {None, "prepare", "marker"}, {None, "marker"}, {"best effort"}

@@ -10,13 +10,13 @@ import psycopg
 import pytest
 
 import coord
-from commits.databases import Database
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.postgresql_prepare import Prepared
 from coord._features.transactions.participants.sqlite import SQLite
 from coord.testing import check_participant
-from transactions.conftest import POSTGRESQL_CASES
-from transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
+from real.transactions.conftest import POSTGRESQL_CASES
+from real.transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
+from simulated.commits.databases import Database
 
 
 def on(*drivers):

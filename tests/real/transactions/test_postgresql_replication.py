@@ -9,10 +9,10 @@ import pytest
 
 import coord
 from coord._features.transactions.participants.adapt import adapt
+from real.transactions.databases import DRIVERS, connect, read, run
+from real.transactions.standby import Standby
+from real.transactions.test_participants import transact
 from support.waiting import until
-from transactions.databases import DRIVERS, connect, read, run
-from transactions.standby import Standby
-from transactions.test_participants import transact
 
 on_postgres = pytest.mark.parametrize("driver", [driver for driver in DRIVERS if driver != "sqlite"])
 

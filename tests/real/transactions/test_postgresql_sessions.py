@@ -12,11 +12,11 @@ import coord
 import coord.aio
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
+from real.transactions.databases import Postgres, connect, dsn, read, run, write
+from real.transactions.pgbouncer import PgBouncer
+from real.transactions.proxy import Proxy
+from real.transactions.test_participants import on, on_postgres, transact
 from support.waiting import until
-from transactions.databases import Postgres, connect, dsn, read, run, write
-from transactions.pgbouncer import PgBouncer
-from transactions.proxy import Proxy
-from transactions.test_participants import on, on_postgres, transact
 
 SETTINGS = "SELECT name || '=' || setting FROM pg_settings UNION ALL SELECT current_user"
 

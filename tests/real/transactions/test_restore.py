@@ -10,19 +10,19 @@ from pathlib import Path
 import pytest
 
 import coord
-from cli.harness import error_line, output, parsed
-from cli.harness import run as command
-from cli.test_snapshot import saved_file
-from commits.databases import Database
 from coord._consensus.machine import commands
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
 from coord._features.transactions.records import TransactionRecords
 from coord.testing.participants import HookedParticipant
+from real.cli.harness import error_line, output, parsed
+from real.cli.harness import run as command
+from real.cli.test_snapshot import saved_file
+from real.transactions.databases import run, write
+from real.transactions.test_hosts import leave_in_doubt
+from simulated.commits.databases import Database
 from support.waiting import MAX_WAIT, until
-from transactions.databases import run, write
-from transactions.test_hosts import leave_in_doubt
 
 OPTIONS = coord.Options(default_timeout=MAX_WAIT, transaction_grace=0.4)
 

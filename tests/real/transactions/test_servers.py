@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from real.transactions.databases import dsn, run, write
 from support.waiting import MAX_WAIT, until
-from transactions.databases import dsn, run, write
 
 
 def test_pgbouncer_runs_consecutive_transactions_in_different_sessions(pgbouncer):

@@ -14,10 +14,10 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from commits.databases import Database
-from transactions.databases import make_sqlite, run, write
-from transactions.test_hosts import Row
-from transactions.test_participants import SQLITE_MODES, transact
+from real.transactions.databases import make_sqlite, run, write
+from real.transactions.test_hosts import Row
+from real.transactions.test_participants import SQLITE_MODES, transact
+from simulated.commits.databases import Database
 
 DUPLICATE = "INSERT OR ROLLBACK INTO rows VALUES ('first')"
 

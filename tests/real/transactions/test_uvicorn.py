@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.server import Server
+from real.frameworks.server import Server
+from real.transactions.async_drivers import url
 from support.checkout import ROOT
 from support.waiting import until
-from transactions.async_drivers import url
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def directory():
 def test_another_worker_finishes_the_commit_of_a_killed_one(postgres, directory):
     shutil.copy(ROOT / "examples/fastapi_orders/main.py", directory)
     postgres.ask("CREATE TABLE orders (id integer PRIMARY KEY); GRANT ALL ON orders TO app", "one")
-    command = ["uvicorn", "transactions.dying_app:app", "--app-dir", str(directory), "--uds", "{socket}"]
+    command = ["uvicorn", "real.transactions.dying_app:app", "--app-dir", str(directory), "--uds", "{socket}"]
     variables = {"DATABASE_URL": url("asyncpg", postgres.port)}
     with Server(directory, *command, "--workers", "2", variables=variables) as server:
         until(lambda: server.log().count("startup complete") == 2, "both workers")

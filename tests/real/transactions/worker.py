@@ -15,9 +15,9 @@ from coord._consensus.machine import commands
 from coord._features.transactions.commit import Commit
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from processes import member
+from real.processes import member
+from real.transactions.databases import connect, write
 from support.waiting import MAX_WAIT
-from transactions.databases import connect, write
 
 
 class Recoverer:

@@ -1,4 +1,4 @@
-"""Like `processes.member`, but also reports protocol versions. `PYTHONPATH` selects the release."""
+"""Like `real.processes.member`, but also reports protocol versions. `PYTHONPATH` selects the release."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import coord
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire import version
-from processes import member
+from real.processes import member
 
 
 class Served(member.Served):

@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 
 import coord
-from processes.harness import Group
-from processes.history import History
-from processes.workload import Workload
+from real.processes.harness import Group
+from real.processes.history import History
+from real.processes.workload import Workload
+from real.upgrade.test_rolling import WRITES, check_end, use
 from support.waiting import MAX_WAIT
-from upgrade.test_rolling import WRITES, check_end, use
 
 
 def commit(client, connection, timeout):

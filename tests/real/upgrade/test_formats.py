@@ -16,8 +16,8 @@ from coord._consensus.machine.state_machine import Machine
 from coord._consensus.storage import directory, records, snapshots
 from coord.cli.main import main
 from coord.testing.memory_disk import MemoryDisk
-from golden import samples
-from golden.samples import PATH
+from pure.golden import samples
+from pure.golden.samples import PATH
 
 
 def newer_segment(data: bytes) -> bytes:

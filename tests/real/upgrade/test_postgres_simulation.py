@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from postgres.backend_mutants import MUTANTS
-from postgres.runs import MIXED_SEEDS, catch_mutant, run_scenario, run_seed
-from postgres.scripted_recoveries import MIXED_SCENARIOS
+from simulated.postgres.backend_mutants import MUTANTS
+from simulated.postgres.runs import MIXED_SEEDS, catch_mutant, run_scenario, run_seed
+from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS
 from support.slow import seed_parameters
 
 

@@ -1,4 +1,4 @@
-"""Rolling upgrades of real processes to a hypothetical next release (`upgrade.release`)."""
+"""Rolling upgrades of real processes to a hypothetical next release (`real.upgrade.release`)."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ import pytest
 import coord
 from coord._consensus.machine.replies import BAD_COMMAND, OK
 from coord._consensus.wire.version import NEWEST
-from processes.harness import Group, MemberProcess
-from processes.history import History
-from processes.workload import Workload
+from real.processes.harness import Group, MemberProcess
+from real.processes.history import History
+from real.processes.workload import Workload
+from real.upgrade.release import NEXT, OPERATION, make_next
 from support.safety import check_states
 from support.waiting import until
-from upgrade.release import NEXT, OPERATION, make_next
 
 #: Enough for each thing learned to have been written down many times over.
 WRITES = 40

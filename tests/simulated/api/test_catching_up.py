@@ -5,12 +5,12 @@ import random
 import pytest
 
 import coord.testing
-from api.surveyed import Surveyed
 from coord._backends.control.errors import CommandError
 from coord._records.work import Work
 from coord._reporting.facts import Facts
 from coord._reporting.problems import find_problems, find_unchecked
 from coord.transports.base import UP
+from simulated.api.surveyed import Surveyed
 
 
 @pytest.fixture

@@ -2,9 +2,9 @@
 
 import pytest
 
-from commits.databases import Database
 from coord._features.calls.caller import caller_of
 from coord.testing import Group
+from simulated.commits.databases import Database
 
 
 @pytest.fixture

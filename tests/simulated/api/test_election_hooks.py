@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 import pytest
 
 import coord
-from api.hook_log import HookLog
 from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leadership
 from coord.testing import Group
+from simulated.api.hook_log import HookLog
 from support.slow import seed_parameters
 
 TTL = coord.Options().session_ttl

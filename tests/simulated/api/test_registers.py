@@ -7,11 +7,11 @@ import sqlite3
 import pytest
 
 import coord
-from commits.databases import Database
 from coord._consensus.machine.roster import Roster, Seat
 from coord._consensus.paxos.operations import INCREMENT, RegisterCall
 from coord._features.register import CACHE_SECONDS
 from coord.testing import Group
+from simulated.commits.databases import Database
 from support.storage_state import segment_count
 
 

@@ -13,9 +13,9 @@ import pytest
 
 import coord
 import coord.aio
-from commits.databases import Database
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
+from simulated.commits.databases import Database
 
 LOCKED = sqlite3.OperationalError("database is locked")
 

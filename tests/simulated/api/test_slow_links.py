@@ -8,9 +8,9 @@ import pytest
 
 import coord
 import coord.testing
-from api.surveyed import Surveyed
 from coord._reporting.member_problems import member_problems
 from coord.transports.base import UP
+from simulated.api.surveyed import Surveyed
 from support.slow import slow, slow_after
 
 LARGEST = 65_000

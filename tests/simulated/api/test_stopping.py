@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 
 import coord
-from api.holds import take
 from coord._platform import logs
 from coord.testing import Group
+from simulated.api.holds import take
 from support.waiting import MAX_WAIT
 
 LEASE = coord.Options().lease

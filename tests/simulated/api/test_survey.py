@@ -3,7 +3,6 @@
 import pytest
 
 import coord.testing
-from api.surveyed import Surveyed
 from coord._backends.control.errors import CommandError
 from coord._features.calls.caller import caller_of
 from coord._member.assessments import tolerance_in_election
@@ -15,6 +14,7 @@ from coord._reporting.survey_problems import silent_members
 from coord.cli.checks import WARNING
 from coord.cli.problem_findings import problem_findings
 from coord.transports.base import DOWN, UP
+from simulated.api.surveyed import Surveyed
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 import coord
-from commits.databases import Database
 from coord.testing import Group
+from simulated.commits.databases import Database
 from support.slow import slow
 
 

@@ -18,7 +18,7 @@ from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.raft import leader
 from coord._features.locks import hold as hold_module
 from coord.testing import Group
-from simulation.rewrite import Edit, rewritten
+from simulated.simulation.rewrite import Edit, rewritten
 from support.slow import seed_parameters
 
 #: Sessions outlast every fault, so it is the ttl that ends a hold.

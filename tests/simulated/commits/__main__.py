@@ -8,9 +8,9 @@ import logging
 import sys
 from collections import Counter
 
-from commits.failover import FailoverSimulation
-from commits.mutants import MUTANTS, first_catch, record_seed, recorded_seeds
-from commits.simulation import CommitSimulation
+from simulated.commits.failover import FailoverSimulation
+from simulated.commits.mutants import MUTANTS, first_catch, record_seed, recorded_seeds
+from simulated.commits.simulation import CommitSimulation
 
 
 def run_seeds(seeds):

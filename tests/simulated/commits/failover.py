@@ -9,9 +9,9 @@ from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch
 
-from commits.simulation import CommitSimulation, require
 from coord._consensus.machine import outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
+from simulated.commits.simulation import CommitSimulation, require
 
 SECOND_NAME = "post"
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from commits.failover import FailoverSimulation
-from commits.simulation import CommitSimulation, Violation, protocol_2
 from coord._consensus.machine import key_commands, state_snapshot
 from coord._consensus.machine import transaction_commands as rules
 from coord._consensus.machine.outcomes import CommitHistory
@@ -15,7 +13,9 @@ from coord._features.transactions.commit import Commit
 from coord._features.transactions.ledger import TransactionLedger
 from coord._features.transactions.participants.decision_table import DecisionTable
 from coord._features.transactions.recovery import Branch, RecoveryRunner
-from simulation.rewrite import Edit, rewritten
+from simulated.commits.failover import FailoverSimulation
+from simulated.commits.simulation import CommitSimulation, Violation, protocol_2
+from simulated.simulation.rewrite import Edit, rewritten
 
 _SEEDS_FILE = Path(__file__).with_name("mutant_seeds.json")
 _NEEDED = "not table.records[id].unfinished and not is_open(state, id)"

@@ -13,7 +13,6 @@ from functools import partial
 from unittest.mock import patch
 
 import coord
-from commits.databases import Database
 from coord._consensus.machine import transaction_commands
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.wire import version
@@ -21,6 +20,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.locks.hold import withdraw_or_release
 from coord._features.transactions.ledger import LEDGERS
 from coord.testing import Group
+from simulated.commits.databases import Database
 from support.actors import Scheduler
 from support.production import with_follower_commit
 

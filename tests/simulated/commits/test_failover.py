@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 import coord
-from commits.databases import Database
-from commits.simulation import protocol_2
 from coord._consensus.machine import outcomes
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._features.calls.caller import caller_of
@@ -14,6 +12,8 @@ from coord._features.transactions.participants.base import FORMAT_ID
 from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
+from simulated.commits.databases import Database
+from simulated.commits.simulation import protocol_2
 
 RETENTION = 10
 

@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 import coord
-from commits.databases import Database
 from coord._features.calls.caller import caller_of
 from coord._features.transactions.participants.base import FORMAT_ID
 from coord._platform import logs
 from coord.testing import Group
 from coord.testing.participants import HookedParticipant
+from simulated.commits.databases import Database
 
 
 @pytest.fixture

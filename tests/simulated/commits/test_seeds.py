@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
-from commits.failover import FailoverSimulation
-from commits.mutants import MUTANTS, first_catch, recorded_seeds, simulate
-from commits.simulation import FAULTS, CommitSimulation, protocol_2
+from simulated.commits.failover import FailoverSimulation
+from simulated.commits.mutants import MUTANTS, first_catch, recorded_seeds, simulate
+from simulated.commits.simulation import FAULTS, CommitSimulation, protocol_2
 
 #: Any change to the timing of messages can outdate a mutant's recorded seed, so its test tries this many more.
 FURTHER_SEEDS = 100

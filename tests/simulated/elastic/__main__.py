@@ -8,8 +8,8 @@ import logging
 import sys
 import time
 
-from elastic.mutants import MUTANTS, first_catch
-from elastic.scenarios import SCENARIOS, Results, Run
+from simulated.elastic.mutants import MUTANTS, first_catch
+from simulated.elastic.scenarios import SCENARIOS, Results, Run
 
 _FAILURES_SHOWN = 3
 

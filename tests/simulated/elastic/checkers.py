@@ -12,8 +12,8 @@ from coord._consensus.raft.membership import Membership, read_membership
 from coord.testing.process import SimProcess, Watcher
 
 if TYPE_CHECKING:
-    from elastic.client import Client
-    from elastic.simulation import ElasticSimulation
+    from simulated.elastic.client import Client
+    from simulated.elastic.simulation import ElasticSimulation
 
 #: A group admits this many members more than it has voters.
 LEARNERS = 4

@@ -13,10 +13,10 @@ from coord._consensus.wire.frame import Identity
 from coord.options import Options
 from coord.testing.random_streams import stream
 from coord.transports.base import DOWN, UP, PeerEvent
-from elastic.workload import LOCK
+from simulated.elastic.workload import LOCK
 
 if TYPE_CHECKING:
-    from elastic.simulation import ElasticSimulation
+    from simulated.elastic.simulation import ElasticSimulation
 
 
 class Client:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from coord.testing.network import between
 from coord.testing.random_streams import stream
-from elastic.simulation import ElasticSimulation, Pod
+from simulated.elastic.simulation import ElasticSimulation, Pod
 
 
 class Faults:

@@ -17,10 +17,10 @@ from coord._member.elastic.role_driver import RoleDriver
 from coord._member.elastic.spares import Spares
 from coord._member.leader_tasks import LeaderTasks
 from coord._member.seed_list import DnsSeedList
-from elastic.checkers import Violation
-from elastic.scenarios import SCENARIOS, Run
-from elastic.simulation import EPOCH_START, Stuck
-from simulation.rewrite import Edit, rewritten
+from simulated.elastic.checkers import Violation
+from simulated.elastic.scenarios import SCENARIOS, Run
+from simulated.elastic.simulation import EPOCH_START, Stuck
+from simulated.simulation.rewrite import Edit, rewritten
 
 _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"
 

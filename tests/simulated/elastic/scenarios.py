@@ -15,9 +15,9 @@ from coord.options import Options
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions
 from coord.testing.random_streams import stream
-from elastic.client import Client
-from elastic.faults import Faults
-from elastic.simulation import OPTIONS, PROTOCOL_0_4, STOP_SECONDS, ElasticSimulation, Pod
+from simulated.elastic.client import Client
+from simulated.elastic.faults import Faults
+from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, STOP_SECONDS, ElasticSimulation, Pod
 
 Results = dict[str, float]
 #: The least seconds between two lookups at rest. A lookup is two queries: A and AAAA.

@@ -34,10 +34,10 @@ from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
-from elastic.checkers import LEARNERS, Checkers
-from elastic.client import Client
-from elastic.dns import Resolver, Zone
-from elastic.workload import Workload
+from simulated.elastic.checkers import LEARNERS, Checkers
+from simulated.elastic.client import Client
+from simulated.elastic.dns import Resolver, Zone
+from simulated.elastic.workload import Workload
 
 #: The defaults, except for fewer heartbeats, which are most of the simulation's work.
 OPTIONS = Options(heartbeat=0.3)

@@ -11,7 +11,7 @@ from coord._platform.dns import DnsAnswer
 from coord.errors import IdentityError, StorageError
 from coord.testing.network import NetworkConditions
 from coord.transports.base import UNNAMED_PREFIX
-from elastic.simulation import ElasticSimulation
+from simulated.elastic.simulation import ElasticSimulation
 from support.slow import seed_parameters, slow
 
 SEEDS = seed_parameters(1, 2)

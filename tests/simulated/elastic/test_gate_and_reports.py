@@ -11,7 +11,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._member.metric_values import metric_values_of
 from coord._platform import logs
-from elastic.simulation import OPTIONS, PROTOCOL_0_4, ElasticSimulation, Pod
+from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, ElasticSimulation, Pod
 
 #: The start of epoch 1,000,000 as Unix time.
 MINUTE = 1_735_689_600 + 60 * 1_000_000

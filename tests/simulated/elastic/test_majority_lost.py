@@ -19,8 +19,8 @@ from coord._member.elastic.listed_members import ListedMembers
 from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.survivor_scan import SurvivorScan
 from coord.testing.disk import DATA
-from elastic.simulation import ElasticSimulation, Pod
-from simulation.rewrite import Edit, rewritten
+from simulated.elastic.simulation import ElasticSimulation, Pod
+from simulated.simulation.rewrite import Edit, rewritten
 from support.slow import slow
 
 #: Long enough for a recovery to happen, if anything allows it.

@@ -10,7 +10,7 @@ from coord._consensus.wire.peer_messages import Leave
 from coord._member.elastic.roles import Leaving
 from coord.testing.disk import SimDisk
 from coord.testing.hardware import StartArguments
-from elastic.simulation import ElasticSimulation
+from simulated.elastic.simulation import ElasticSimulation
 from support.slow import seed_parameters
 
 

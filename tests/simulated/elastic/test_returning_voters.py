@@ -10,8 +10,8 @@ from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.restart_check import RestartCheck
 from coord._member.elastic.survivor_scan import SurvivorScan
 from coord._reporting.member_problems import member_problems
-from elastic.simulation import OPTIONS, ElasticSimulation, Pod
-from simulation.rewrite import Edit, rewritten
+from simulated.elastic.simulation import OPTIONS, ElasticSimulation, Pod
+from simulated.simulation.rewrite import Edit, rewritten
 
 #: Simulated seconds for one election timeout and the election.
 ELECTION = OPTIONS.election_timeout[1] + 0.3

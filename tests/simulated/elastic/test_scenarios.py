@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from elastic.mutants import MUTANTS, first_catch
-from elastic.scenarios import SCENARIOS, Run
+from simulated.elastic.mutants import MUTANTS, first_catch
+from simulated.elastic.scenarios import SCENARIOS, Run
 from support.slow import seed_parameters, slow
 
 #: Where the search for a catching seed starts. `python tests elastic --mutants` prints these seeds.

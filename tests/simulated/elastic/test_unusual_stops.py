@@ -1,6 +1,6 @@
 """Clean stops and restarts while addresses are reused, addresses change or DNS fails."""
 
-from elastic.simulation import ElasticSimulation
+from simulated.elastic.simulation import ElasticSimulation
 
 
 def test_the_last_voter_waits_for_a_pod_at_the_address_of_a_former_member():

@@ -12,7 +12,7 @@ from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
 
 if TYPE_CHECKING:
-    from elastic.simulation import ElasticSimulation
+    from simulated.elastic.simulation import ElasticSimulation
 
 LOCK = "lock"
 _VALUE = encode_value(1)

@@ -8,22 +8,26 @@ from __future__ import annotations
 import argparse
 import sys
 
-from exhaustive.known import LARGE, SMALL, problem_of
-from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope
-from exhaustive.search import Outcome, Search
-from exhaustive.trace import Trace
+from simulated.exhaustive.known import LARGE, SMALL, problem_of
+from simulated.exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope
+from simulated.exhaustive.search import Outcome, Search
+from simulated.exhaustive.trace import Trace
 
 
 def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python tests exhaustive", description=__doc__)
-    parser.add_argument("--known", action="store_true", help="every scope of exhaustive.known, some minutes in all")
+    parser.add_argument(
+        "--known", action="store_true", help="every scope of simulated.exhaustive.known, some minutes in all"
+    )
     parser.add_argument("--terms", type=int, default=2, help="nobody stands for a newer term (2)")
     parser.add_argument("--entries", type=int, default=2, help="nobody proposes to a log of this length (2)")
     parser.add_argument("--crashes", type=int, default=0, help="of all members together (0)")
     parser.add_argument("--rounds", type=int, default=1, help="of one leader; more than 1 allows heartbeats (1)")
     parser.add_argument("--reads", type=int, default=0, help="asked of anybody (0)")
-    parser.add_argument("--pre-votes", choices=[REAL, FREE, INSTANT], default=INSTANT, help="see exhaustive.scope")
-    parser.add_argument("--disks", choices=[SLOW, INSTANT], default=INSTANT, help="see exhaustive.scope")
+    parser.add_argument(
+        "--pre-votes", choices=[REAL, FREE, INSTANT], default=INSTANT, help="see simulated.exhaustive.scope"
+    )
+    parser.add_argument("--disks", choices=[SLOW, INSTANT], default=INSTANT, help="see simulated.exhaustive.scope")
     parser.add_argument("--stickiness", action="store_true", help="voters may also refuse because they hear a leader")
     parser.add_argument("--small-appends", action="store_true", help="one batch in each append")
     parser.add_argument("--change", action="append", default=[], help='a membership change, such as "remove c"')

@@ -35,7 +35,7 @@ from coord._consensus.raft.messages import (
     VoteResponse,
 )
 from coord._consensus.raft.roles import CANDIDATE, LEADER, PRE_CANDIDATE
-from exhaustive.frozen import (
+from simulated.exhaustive.frozen import (
     INCARNATIONS,
     LATE,
     NAMES,
@@ -54,7 +54,7 @@ from exhaustive.frozen import (
     thaw,
     thaw_message,
 )
-from exhaustive.scope import FREE, INSTANT, REAL, Scope
+from simulated.exhaustive.scope import FREE, INSTANT, REAL, Scope
 
 #: ("timeout",), ("pre-vote",), ("beat",), ("propose",), ("forward", sender), ("read", id), ("sync", count),
 #: ("change", kind, name), ("crash", kept), ("deliver", late, (sender, message), ...), with more than one message when

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from exhaustive.mutants import CHANGING, FOLLOWER_AHEAD, FORWARDED_SLOWLY, ROUND_TRIP, TWO_LEAD, WITH_LEARNER
-from exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope, disk_of
-from exhaustive.search import Outcome
+from simulated.exhaustive.mutants import CHANGING, FOLLOWER_AHEAD, FORWARDED_SLOWLY, ROUND_TRIP, TWO_LEAD, WITH_LEARNER
+from simulated.exhaustive.scope import FREE, INSTANT, REAL, SLOW, Scope, disk_of
+from simulated.exhaustive.search import Outcome
 
 QUICK = Scope(pre_votes=INSTANT, disk_answers=INSTANT)
 

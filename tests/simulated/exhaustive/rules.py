@@ -1,6 +1,6 @@
 """Invariants that involve several members, and the history that is needed to check them.
 
-`exhaustive.iteration` checks the invariants of a single member: its term and commit index never decrease, it sends only
+`simulated.exhaustive.iteration` checks the invariants of a single member: its term and commit index never decrease, it sends only
 what is durable, and it votes once per term.
 """
 
@@ -11,8 +11,8 @@ from functools import cache
 from typing import NamedTuple
 
 from coord._consensus.raft.roles import LEADER
-from exhaustive.frozen import FrozenLog, Local, membership_at
-from exhaustive.iteration import Iteration, log_end, log_term, require
+from simulated.exhaustive.frozen import FrozenLog, Local, membership_at
+from simulated.exhaustive.iteration import Iteration, log_end, log_term, require
 
 
 class History(NamedTuple):

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from coord._consensus.raft.batch import COMMANDS, NOOP
 from coord._consensus.raft.settings import RaftSettings
-from exhaustive.frozen import NAMES, FrozenDisk, FrozenLog
+from simulated.exhaustive.frozen import NAMES, FrozenDisk, FrozenLog
 
 #: How pre-votes are treated; see `Scope.pre_votes`.
 REAL, FREE, INSTANT = "real", "free", "instant"

@@ -39,11 +39,11 @@ from coord._consensus.raft.messages import (
     ReadResponse,
     VoteResponse,
 )
-from exhaustive.frozen import NAMES, FrozenMessage, Local, rename, swap_names
-from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, inputs, require
-from exhaustive.rules import History, check_group
-from exhaustive.scope import INSTANT, Scope
-from exhaustive.trace import Trace
+from simulated.exhaustive.frozen import NAMES, FrozenMessage, Local, rename, swap_names
+from simulated.exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, inputs, require
+from simulated.exhaustive.rules import History, check_group
+from simulated.exhaustive.scope import INSTANT, Scope
+from simulated.exhaustive.trace import Trace
 
 PLACES = range(len(NAMES))
 ORDERS = list(permutations(PLACES))

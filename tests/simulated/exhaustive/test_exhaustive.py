@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
-from exhaustive.frozen import rename, swap_names
-from exhaustive.known import QUICK, SMALL, problem_of
-from exhaustive.mutants import MUTANTS, TWO_LEAD, Mutant, applied
-from exhaustive.rules import differ_at
-from exhaustive.scope import Scope
-from exhaustive.search import ORDERS, Outcome, Search
-from exhaustive.trace import Trace
+from simulated.exhaustive.frozen import rename, swap_names
+from simulated.exhaustive.known import QUICK, SMALL, problem_of
+from simulated.exhaustive.mutants import MUTANTS, TWO_LEAD, Mutant, applied
+from simulated.exhaustive.rules import differ_at
+from simulated.exhaustive.scope import Scope
+from simulated.exhaustive.search import ORDERS, Outcome, Search
+from simulated.exhaustive.trace import Trace
 from support.slow import slow
 
 

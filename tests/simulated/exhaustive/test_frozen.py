@@ -22,7 +22,7 @@ from coord._consensus.raft.pending_writes import PendingWrites
 from coord._consensus.raft.progress import Progress
 from coord._consensus.raft.read_index import ForwardedReads, PendingReads, Rounds
 from coord._consensus.raft.roles import LEADER
-from exhaustive.frozen import (
+from simulated.exhaustive.frozen import (
     INCARNATIONS,
     KNOWN_FIELDS,
     KNOWN_PARTS,
@@ -41,9 +41,9 @@ from exhaustive.frozen import (
     thaw,
     thaw_message,
 )
-from exhaustive.iteration import Input, Iteration, Process, deliveries, inputs
-from exhaustive.mutants import FORWARDED_SLOWLY
-from exhaustive.scope import FREE, INSTANT, REAL, Scope
+from simulated.exhaustive.iteration import Input, Iteration, Process, deliveries, inputs
+from simulated.exhaustive.mutants import FORWARDED_SLOWLY
+from simulated.exhaustive.scope import FREE, INSTANT, REAL, Scope
 from support.slow import slow_after
 
 SCOPES = [

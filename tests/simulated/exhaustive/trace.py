@@ -13,10 +13,10 @@ from typing import Any
 
 from coord._consensus.raft.membership import read_membership
 from coord._consensus.raft.messages import Append, Heartbeat
-from exhaustive.frozen import NAMES, FrozenLog, FrozenMessage, Local, freeze, start
-from exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, require
-from exhaustive.rules import History, check_group
-from exhaustive.scope import FREE, Scope
+from simulated.exhaustive.frozen import NAMES, FrozenLog, FrozenMessage, Local, freeze, start
+from simulated.exhaustive.iteration import Input, Iteration, Process, Step, Violation, deliveries, require
+from simulated.exhaustive.rules import History, check_group
+from simulated.exhaustive.scope import FREE, Scope
 
 #: (sender, to, message)
 SentMessage = tuple[str, str, FrozenMessage]
@@ -133,7 +133,7 @@ class Trace:
             require(sender == name or not leads, f"{sender} led term {term}, now {name} does")
 
     def _answer(self) -> None:
-        """Every answer that changes nobody is given; see `exhaustive.search`."""
+        """Every answer that changes nobody is given; see `simulated.exhaustive.search`."""
         again = True
         while again and not self.violation:
             again = False

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from coord.testing import Group
-from other_systems.harness import MachineHarness, settle
+from simulated.other_systems.harness import MachineHarness, settle
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from coord._consensus.machine import commands, replies
 from coord._features.locks.hold import requirement
 from coord._member.leader_tasks import LeaderTasks
 from coord.testing import Group
-from other_systems.harness import SECOND, TTL, MachineHarness, acquire, followers, must, settle
+from simulated.other_systems.harness import SECOND, TTL, MachineHarness, acquire, followers, must, settle
 
 
 def test_jepsen_3_4_3_a_lock_that_is_lost_lets_its_old_holder_write(group: Group) -> None:

@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord._consensus.machine import commands, replies
 from coord.testing import Group
-from other_systems.harness import SECOND, TTL, MachineHarness, followers, must, settle
+from simulated.other_systems.harness import SECOND, TTL, MachineHarness, followers, must, settle
 
 # ---------------------------------------------------------------------------------------------------------------------
 # Consul.

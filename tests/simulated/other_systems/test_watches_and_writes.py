@@ -8,7 +8,7 @@ import coord
 from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord.testing import Group
-from other_systems.harness import followers
+from simulated.other_systems.harness import followers
 
 
 def machine_with(history: int) -> Machine:

@@ -7,7 +7,7 @@ import pytest
 import coord
 from coord._consensus.machine import commands, replies
 from coord.testing import Group
-from other_systems.harness import TTL, MachineHarness, followers, must
+from simulated.other_systems.harness import TTL, MachineHarness, followers, must
 from support.slow import slow
 
 # ---------------------------------------------------------------------------------------------------------------------

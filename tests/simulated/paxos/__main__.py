@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 
-from paxos.mutants import MUTANTS, first_catch
-from paxos.schedules import registers, three_phase
+from simulated.paxos.mutants import MUTANTS, first_catch
+from simulated.paxos.schedules import registers, three_phase
 
 parser = argparse.ArgumentParser(prog="python tests paxos", description=__doc__)
 parser.add_argument("--first", type=int, default=0)

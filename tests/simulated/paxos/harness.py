@@ -11,7 +11,7 @@ from coord._consensus.machine.values import pack
 from coord._consensus.paxos import messages
 from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import ANY, GET, RegisterCall
-from paxos.checker import RecordedCall, check, require
+from simulated.paxos.checker import RecordedCall, check, require
 
 
 class Frame(NamedTuple):

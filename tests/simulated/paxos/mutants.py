@@ -11,10 +11,10 @@ from coord._consensus.paxos.engine import Paxos
 from coord._consensus.paxos.operations import RegisterState
 from coord._consensus.paxos.proposer import Proposer
 from coord._consensus.paxos.scans import Pages, Rescan
-from paxos import scenarios
-from paxos.checker import Violation
-from paxos.schedules import registers, three_phase
-from simulation.rewrite import Edit, rewritten
+from simulated.paxos import scenarios
+from simulated.paxos.checker import Violation
+from simulated.paxos.schedules import registers, three_phase
+from simulated.simulation.rewrite import Edit, rewritten
 
 _OTHER_EPOCH = "epoch != context.roster.epoch"
 #: The scenario or random schedule that catches each mutant, followed by the fields of its edits.

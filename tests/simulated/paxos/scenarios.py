@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from coord._consensus.paxos.messages import ACCEPT, ACCEPTED, DROP, FORWARD
 from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, SET
-from paxos.checker import require
-from paxos.harness import Cluster
-from paxos.schedules import Worker
+from simulated.paxos.checker import require
+from simulated.paxos.harness import Cluster
+from simulated.paxos.schedules import Worker
 
 
 def change(cluster, voters, among):

@@ -7,8 +7,8 @@ from collections import Counter
 
 from coord._consensus.paxos.operations import ANY, COLLECT, GET, INCREMENT, LOST, SET
 from coord._consensus.paxos.three_phase import ABORT, COMMIT
-from paxos.checker import require
-from paxos.harness import Cluster, Member
+from simulated.paxos.checker import require
+from simulated.paxos.harness import Cluster, Member
 
 
 class Faults:

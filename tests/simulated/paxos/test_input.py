@@ -9,11 +9,11 @@ import msgpack
 from coord._consensus.paxos import messages
 from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
 from coord._consensus.security.permissions import parse_permissions
-from golden.test_golden import agrees, from_text, to_text
-from machine.test_transactions import spoiled
-from paxos.harness import Cluster
-from paxos.schedules import Worker
-from storage.builders import PATH, fresh_storage
+from pure.golden.test_golden import agrees, from_text, to_text
+from pure.machine.test_transactions import spoiled
+from pure.storage.builders import PATH, fresh_storage
+from simulated.paxos.harness import Cluster
+from simulated.paxos.schedules import Worker
 
 
 def scenario(deliver):

@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
-from paxos.mutants import MUTANTS, first_catch
-from paxos.scenarios import SCENARIOS
-from paxos.schedules import registers, three_phase
+from simulated.paxos.mutants import MUTANTS, first_catch
+from simulated.paxos.scenarios import SCENARIOS
+from simulated.paxos.schedules import registers, three_phase
 from support.slow import slow
 
 #: Where the search for a catching seed starts. `python tests paxos --mutants` prints these seeds.

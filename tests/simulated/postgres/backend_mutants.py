@@ -11,8 +11,8 @@ from coord._backends.postgres.follower import Follower
 from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.state import LogState
 from coord._member import epoch
-from postgres.memory_database import Database
-from simulation.rewrite import Edit
+from simulated.postgres.memory_database import Database
+from simulated.simulation.rewrite import Edit
 
 
 class Mutant(NamedTuple):

@@ -8,10 +8,10 @@ from coord._backends.postgres.link import RowId
 from coord._backends.postgres.state import LogState
 from coord._client.lock_request import LockRequest
 from coord._consensus.machine.records import KeyChange
-from postgres.memory_database import Database
+from simulated.postgres.memory_database import Database
 
 if TYPE_CHECKING:
-    from postgres.virtual_worker import Worker
+    from simulated.postgres.virtual_worker import Worker
 
 
 class Violation(AssertionError):

@@ -12,7 +12,7 @@ from typing import Any
 from unittest import mock
 
 from coord._backends.postgres.link import Fetch, Read
-from postgres.memory_database import MemoryLink
+from simulated.postgres.memory_database import MemoryLink
 from support.releases import RELEASE_0_4, unpack
 
 _PACKAGE = "coord_0_4"

@@ -21,9 +21,9 @@ from functools import partial
 
 from coord._client.lock_request import GRANTED, LockRequest
 from coord.testing.random_streams import stream
-from postgres.invariants import Violation, require
-from postgres.virtual_group import Group
-from postgres.virtual_worker import Worker
+from simulated.postgres.invariants import Violation, require
+from simulated.postgres.virtual_group import Group
+from simulated.postgres.virtual_worker import Worker
 
 _FAULT_SECONDS = 100.0
 #: Seconds by which a wall clock is off, in either direction.

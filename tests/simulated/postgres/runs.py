@@ -6,12 +6,12 @@ from itertools import filterfalse
 
 import pytest
 
-from postgres.backend_mutants import MUTANTS
-from postgres.invariants import Violation
-from postgres.random_faults import RandomRun, is_mixed
-from postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
-from postgres.virtual_group import Group
-from simulation.rewrite import rewritten
+from simulated.postgres.backend_mutants import MUTANTS
+from simulated.postgres.invariants import Violation
+from simulated.postgres.random_faults import RandomRun, is_mixed
+from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
+from simulated.postgres.virtual_group import Group
+from simulated.simulation.rewrite import rewritten
 
 #: The seeds with and without workers of 0.4.0.
 MIXED_SEEDS = list(filter(is_mixed, range(90)))

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from coord._backends.postgres.body import decode
 from coord._client.lock_request import GRANTED
-from postgres.invariants import require
-from postgres.virtual_group import Group
+from simulated.postgres.invariants import require
+from simulated.postgres.virtual_group import Group
 
 SCENARIOS: dict[str, Callable[[Group], None]] = {}
 #: The longest gate after one failover, and a margin.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from coord._backends.postgres.body import decode
 from coord._client.lock_request import GRANTED
 from coord._consensus.wire.version import NEWEST
-from postgres.invariants import require
-from postgres.scripted_faults import SCENARIOS, scenario
-from postgres.virtual_group import Group
-from postgres.virtual_worker import Worker
+from simulated.postgres.invariants import require
+from simulated.postgres.scripted_faults import SCENARIOS, scenario
+from simulated.postgres.virtual_group import Group
+from simulated.postgres.virtual_worker import Worker
 
 __all__ = ["MIXED_SCENARIOS", "SCENARIOS"]
 

@@ -7,7 +7,7 @@ import gc
 import logging
 import sys
 
-from postgres.random_faults import RandomRun
+from simulated.postgres.random_faults import RandomRun
 
 
 def main() -> int:

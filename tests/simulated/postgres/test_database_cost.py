@@ -15,9 +15,9 @@ from coord._backends.postgres.rejections import Rejections
 from coord._backends.postgres.state import LogState
 from coord._client.lock_request import GRANTED
 from coord._consensus.machine import commands, replies, state_snapshot
-from postgres.invariants import Violation, require
-from postgres.virtual_group import Group
-from simulation.rewrite import Edit, rewritten
+from simulated.postgres.invariants import Violation, require
+from simulated.postgres.virtual_group import Group
+from simulated.simulation.rewrite import Edit, rewritten
 
 SCENARIOS = []
 MUTANTS = []

@@ -3,7 +3,7 @@
 import pytest
 
 from coord._records.names import election_lock
-from postgres.virtual_group import Group
+from simulated.postgres.virtual_group import Group
 
 
 @pytest.mark.parametrize(("terms", "vacant"), [([2], []), ([2, 2], []), ([15], ["beat"]), ([15, 2], ["beat"])])

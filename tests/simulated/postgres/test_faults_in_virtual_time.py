@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from postgres.backend_mutants import MUTANTS
-from postgres.random_faults import RandomRun
-from postgres.runs import SEEDS, catch_mutant, run_scenario, run_seed
-from postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
+from simulated.postgres.backend_mutants import MUTANTS
+from simulated.postgres.random_faults import RandomRun
+from simulated.postgres.runs import SEEDS, catch_mutant, run_scenario, run_seed
+from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
 from support.slow import seed_parameters
 
 

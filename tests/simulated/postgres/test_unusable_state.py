@@ -12,7 +12,7 @@ from coord._backends.postgres.body import Body
 from coord._consensus.machine import replies
 from coord._consensus.wire.version import NEWEST
 from coord.errors import IdentityError, StorageError
-from postgres.virtual_group import Group
+from simulated.postgres.virtual_group import Group
 
 VALID = Body(NEWEST, NEWEST, 0, 0, 0)
 

@@ -10,10 +10,10 @@ from unittest import mock
 from coord._backends.postgres import snapshots, state
 from coord._client.lock_request import GRANTED, LockRequest
 from coord.testing.timeline import Timeline
-from postgres.invariants import Invariants, require
-from postgres.memory_database import Database
-from postgres.older_release import older
-from postgres.virtual_worker import Worker
+from simulated.postgres.invariants import Invariants, require
+from simulated.postgres.memory_database import Database
+from simulated.postgres.older_release import older
+from simulated.postgres.virtual_worker import Worker
 
 _EVENTS_MAX = 2_000_000
 

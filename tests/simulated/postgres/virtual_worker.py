@@ -15,9 +15,9 @@ from coord._client.reads import Read
 from coord._consensus.machine import replies
 from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord.testing.random_streams import stream
-from postgres.invariants import Acknowledged, Invariants, require
-from postgres.memory_database import UNIX_START, Database, MemoryLink
-from postgres.older_release import OlderLink, older
+from simulated.postgres.invariants import Acknowledged, Invariants, require
+from simulated.postgres.memory_database import UNIX_START, Database, MemoryLink
+from simulated.postgres.older_release import OlderLink, older
 
 _STOP_SECONDS = 5.0
 #: Hashing is slow, so states are compared only at every few rows.

@@ -21,7 +21,7 @@ from coord._features.calls.config_writes import put_arguments
 from coord._features.calls.remote_view import RemoteView
 from coord._platform.threads import Waiter
 from coord.testing.process import SimProcess
-from remote.simulation import NAMES, OPTIONS, ClientSimulation, SimClient
+from simulated.remote.simulation import NAMES, OPTIONS, ClientSimulation, SimClient
 
 KEYS = ("p/a", "p/b/x", "q/a", "r")
 #: Disjoint, nested in either order, empty, repeated, and none.

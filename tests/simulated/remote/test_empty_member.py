@@ -8,8 +8,8 @@ import coord
 from coord._consensus.raft import follower
 from coord.testing import Group
 from coord.testing.network import between
-from remote.reads import ReadSimulation
-from remote.simulation import NAMES
+from simulated.remote.reads import ReadSimulation
+from simulated.remote.simulation import NAMES
 
 MEMBER_READS = {
     "get": lambda node: node.config.get("flag"),

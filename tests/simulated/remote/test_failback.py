@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from coord._consensus.machine.values import decode_value
-from remote.simulation import COUNTER, ClientSimulation, settled
+from simulated.remote.simulation import COUNTER, ClientSimulation, settled
 
 CLIENTS = 6
 #: Instead of `coord._client.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`, seconds.

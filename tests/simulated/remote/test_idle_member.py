@@ -8,7 +8,7 @@ from coord import Options
 from coord._client.lock_request import LockRequest
 from coord._client.remote.subscriptions import BEGINNING
 from coord._member.clients import dead_owners
-from remote import simulation
+from simulated.remote import simulation
 
 OPTIONS = Options()
 #: Seconds by which an event is shifted within the member's sleep.

@@ -8,7 +8,7 @@ from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine import commands
 from coord._consensus.wire.client_messages import CommandResults, LockUpdate, Replies, Taken
 from coord._consensus.wire.version import NEWEST
-from remote.simulation import OPTIONS, ClientSimulation
+from simulated.remote.simulation import OPTIONS, ClientSimulation
 
 
 def start(clients=1, max_version=NEWEST):

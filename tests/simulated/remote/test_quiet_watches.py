@@ -11,9 +11,9 @@ from coord._client.remote import inline_calls
 from coord._client.watches import Watch
 from coord._consensus.machine import commands
 from coord._features.calls.config_writes import put_arguments
-from remote import simulation as simulation_module
-from remote.reads import ReadSimulation
-from remote.simulation import NAMES, OPTIONS
+from simulated.remote import simulation as simulation_module
+from simulated.remote.reads import ReadSimulation
+from simulated.remote.simulation import NAMES, OPTIONS
 from support.work import without_collections
 
 

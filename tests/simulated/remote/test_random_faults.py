@@ -1,6 +1,6 @@
 """A group and its clients under random faults. `COORD_EXAMPLES` runs more seeds.
 
-`remote.simulation` checks the invariants during the run. This module checks the final state.
+`simulated.remote.simulation` checks the invariants during the run. This module checks the final state.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from coord._consensus.machine.values import decode_value
-from remote.simulation import COUNTER, ClientSimulation, SimClient, settled
+from simulated.remote.simulation import COUNTER, ClientSimulation, SimClient, settled
 from support.slow import seed_parameters
 
 ROUGH_SECONDS = 20.0

@@ -15,9 +15,9 @@ from coord._member.clients.renewals import Renewals
 from coord._member.freshness import Freshness
 from coord.testing.hardware import address_of
 from coord.testing.network import between
-from remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
-from remote.simulation import NAMES
-from simulation.rewrite import Edit, rewritten
+from simulated.remote.reads import BEYOND_MAX_AGE, GOES_BACK, TOO_OLD, ReadSimulation, read_under_faults
+from simulated.remote.simulation import NAMES
+from simulated.simulation.rewrite import Edit, rewritten
 from support.slow import seed_parameters
 
 

@@ -16,8 +16,8 @@ from coord._features.calls.caller import caller_of
 from coord._member.clients import queries as client_queries
 from coord._member.replica import Replica, member_of
 from coord.testing import Group
-from remote.reads import ReadSimulation
-from remote.simulation import NAMES
+from simulated.remote.reads import ReadSimulation
+from simulated.remote.simulation import NAMES
 
 
 @pytest.fixture

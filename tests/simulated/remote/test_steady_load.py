@@ -10,8 +10,8 @@ from coord._client.proposals import Outbox
 from coord._client.remote.engine import Remote
 from coord._consensus.machine import commands
 from coord.testing.network import between
-from remote.simulation import NAMES, ClientSimulation, SimClient
-from simulation.rewrite import Edit, rewritten
+from simulated.remote.simulation import NAMES, ClientSimulation, SimClient
+from simulated.simulation.rewrite import Edit, rewritten
 from support.slow import seed_parameters
 
 SEEDS = seed_parameters(1, 3)

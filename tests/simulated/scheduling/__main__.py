@@ -17,13 +17,13 @@ import time
 from functools import partial
 from itertools import count
 
-from scheduling.clients import DEPLOYMENTS
-from scheduling.deployment import DAY
-from scheduling.edits import Edits
-from scheduling.long_run import calendar_jobs, every, long_run, readme_job
-from scheduling.outages import Outage
-from scheduling.preference import Scenario
-from scheduling.takeovers import Takeovers
+from simulated.scheduling.clients import DEPLOYMENTS
+from simulated.scheduling.deployment import DAY
+from simulated.scheduling.edits import Edits
+from simulated.scheduling.long_run import calendar_jobs, every, long_run, readme_job
+from simulated.scheduling.outages import Outage
+from simulated.scheduling.preference import Scenario
+from simulated.scheduling.takeovers import Takeovers
 
 #: The jobs, the days, and the limit for the number of keys.
 RUNS = {

@@ -14,7 +14,7 @@ from coord._consensus.machine import commands
 from coord._consensus.raft.batch import encode_entry
 from coord.testing.network import between
 from coord.transports.base import DOWN, UP
-from scheduling.deployment import DAY, Deployment
+from simulated.scheduling.deployment import DAY, Deployment
 from support.client_process import ClientProcess, identify_greenlets_as_threads
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from scheduling.clients import DEPLOYMENTS
-from scheduling.deployment import NOON
+from simulated.scheduling.clients import DEPLOYMENTS
+from simulated.scheduling.deployment import NOON
 from support.slow import slow
 
 

@@ -19,8 +19,8 @@ from coord._records.job_items import timetable_path
 from coord._records.job_summary import RECORDS, job_of
 from coord._records.names import has_item
 from coord._records.timetable import period_key, stored_timetable
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON
 
 ITEMS = ["a", "a/b", "c", "d", "e"]
 

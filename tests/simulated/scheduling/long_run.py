@@ -21,7 +21,7 @@ from zoneinfo import ZoneInfo
 from coord.testing.disk import SimDisk
 from coord.testing.simulation import Simulation
 from coord.testing.virtual import VirtualTimeRuntime
-from scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
+from simulated.scheduling.deployment import DAY, HOUR, MINUTE, Deployment, utc
 from support.checkout import ROOT
 
 START = utc("2026-01-20 14:00")

@@ -18,8 +18,8 @@ from coord._features.jobs.records import record_path
 from coord._features.jobs.store import CoordinatorStore
 from coord._records.job_attempts import attempts_in
 from coord._records.timetable import period_key
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON, Run
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON, Run
 
 #: Seconds after the outage within which the manual promises a returning worker its run.
 RETURN_SECONDS = 30

@@ -17,7 +17,7 @@ from coord._features.jobs import turn
 from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.timer import TIMER
-from scheduling.deployment import HOUR, MINUTE, utc
+from simulated.scheduling.deployment import HOUR, MINUTE, utc
 
 START = utc("2026-01-20 14:00")
 #: The key of a retry delay may expire this many seconds late.

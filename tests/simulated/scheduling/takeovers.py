@@ -15,8 +15,8 @@ import random
 from collections import Counter
 from itertools import pairwise
 
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON
 
 PERIOD = 10
 PERIODS = 8

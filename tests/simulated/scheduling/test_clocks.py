@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from scheduling.deployment import DAY, HOUR, MINUTE, utc
+from simulated.scheduling.deployment import DAY, HOUR, MINUTE, utc
 from support import dst_cases
 from support.slow import slow
 

@@ -6,7 +6,7 @@ import pytest
 
 from coord._features.jobs import crowding
 from coord._features.jobs.timer import Timer
-from scheduling.deployment import HOUR, NOON
+from simulated.scheduling.deployment import HOUR, NOON
 
 JOBS = 9
 LIMIT = 6

@@ -12,10 +12,10 @@ from coord._features.jobs.listing import serving_workers
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.timer import TIMER
 from coord.testing import Group
-from scheduling.deployment import DAY, HOUR, MINUTE, NOON
-from scheduling.long_run import memory_of
-from scheduling.test_operations import logged, store
-from scheduling.test_rules import fail, seconds
+from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON
+from simulated.scheduling.long_run import memory_of
+from simulated.scheduling.test_operations import logged, store
+from simulated.scheduling.test_rules import fail, seconds
 from support.rewording import reword_errors
 
 

@@ -13,8 +13,8 @@ from coord._features.jobs.listing import list_jobs
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform import logs
 from coord._reporting.job_index import job_summaries
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON
 
 
 class Shop(ClientDeployment):

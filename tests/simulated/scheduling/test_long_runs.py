@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from scheduling.deployment import DAY
-from scheduling.long_run import calendar_jobs, every, long_run, readme_job
+from simulated.scheduling.deployment import DAY
+from simulated.scheduling.long_run import calendar_jobs, every, long_run, readme_job
 
 
 def test_the_example_of_the_readme(deploy):

@@ -19,8 +19,8 @@ from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
 from coord._platform import logs
 from coord.testing import Group
-from scheduling.deployment import DAY, HOUR, MINUTE, NOON
-from scheduling.test_rules import fail, seconds
+from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON
+from simulated.scheduling.test_rules import fail, seconds
 from support.slow import slow_after
 
 

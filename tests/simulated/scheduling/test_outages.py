@@ -9,9 +9,9 @@ from coord._features.calls.caller import caller_of
 from coord._features.finishing import finish
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON
-from scheduling.outages import Outage
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON
+from simulated.scheduling.outages import Outage
 from support.slow import seed_parameters
 
 SCRIPTED = {

@@ -17,12 +17,12 @@ from coord._records.timetable import period_key
 from coord._reporting.facts import Facts
 from coord._reporting.work_problems import work_problems
 from coord.cli import job, job_output
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import DAY, HOUR, NOON
-from scheduling.edits import moment
-from scheduling.test_operations import logged
-from scheduling.test_rules import fail
-from scheduling.test_sets import declare, dues, item_keys
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import DAY, HOUR, NOON
+from simulated.scheduling.edits import moment
+from simulated.scheduling.test_operations import logged
+from simulated.scheduling.test_rules import fail
+from simulated.scheduling.test_sets import declare, dues, item_keys
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 
 from coord._features.jobs.records import record_path
 from coord._platform import logs
-from scheduling.deployment import DAY, HOUR, MINUTE, NOON, utc
+from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON, utc
 
 
 def seconds(site):

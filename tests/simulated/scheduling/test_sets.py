@@ -14,11 +14,11 @@ from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
 from coord._features.jobs.timer import TIMER
 from coord._records.names import has_item
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import DAY, HOUR, NOON, Run
-from scheduling.edits import Edits, moment
-from scheduling.test_operations import logged
-from scheduling.test_rules import fail
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import DAY, HOUR, NOON, Run
+from simulated.scheduling.edits import Edits, moment
+from simulated.scheduling.test_operations import logged
+from simulated.scheduling.test_rules import fail
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 
 import coord
 from coord.testing import Group
-from scheduling.clients import ClientDeployment
-from scheduling.deployment import NOON
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.deployment import NOON
 
 #: The seconds of an outage after which a run has its old hold, or needs a new one.
 RECOVERED = 18

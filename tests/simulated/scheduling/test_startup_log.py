@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coord._features.jobs import startup_log
 from coord._platform import logs
-from scheduling.deployment import NOON
+from simulated.scheduling.deployment import NOON
 from support.waiting import MAX_WAIT
 
 

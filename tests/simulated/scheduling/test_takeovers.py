@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from scheduling.clients import ClientDeployment
-from scheduling.takeovers import Takeovers
+from simulated.scheduling.clients import ClientDeployment
+from simulated.scheduling.takeovers import Takeovers
 from support.slow import slow_after
 
 

@@ -9,7 +9,7 @@ import statistics
 import sys
 import time
 
-from shards.faults import run_seed
+from simulated.shards.faults import run_seed
 
 
 def main() -> int:

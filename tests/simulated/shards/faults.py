@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shards.deployment import Deployment
+from simulated.shards.deployment import Deployment
 
 #: Seconds after the end of the last fault by which every item must have an owner.
 RECOVERY_SECONDS = 30

@@ -8,7 +8,7 @@ import pytest
 
 from coord._features.recipes.shards import ownership, planner
 from coord._records import shard_layout
-from shards.deployment import Deployment
+from simulated.shards.deployment import Deployment
 
 
 class EveryWorker(str):

@@ -8,8 +8,8 @@ import pytest
 
 import coord
 from coord._records.shard_layout import plan_key
-from shards.deployment import Deployment
-from shards.faults import run_seed
+from simulated.shards.deployment import Deployment
+from simulated.shards.faults import run_seed
 from support.slow import seed_parameters, slow
 
 #: The default session TTL plus the default lock-delay.

@@ -6,7 +6,7 @@ import pytest
 
 import coord
 from coord._platform import logs
-from shards.deployment import Deployment
+from simulated.shards.deployment import Deployment
 
 
 def test_owners_returns_within_its_timeout():

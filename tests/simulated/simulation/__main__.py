@@ -10,10 +10,10 @@ import argparse
 import random
 import sys
 
-from simulation.case import Case, read_case
-from simulation.ledger import add_row
-from simulation.run import Totals, run_seeds
-from simulation.shrink import shrink
+from simulated.simulation.case import Case, read_case
+from simulated.simulation.ledger import add_row
+from simulated.simulation.run import Totals, run_seeds
+from simulated.simulation.shrink import shrink
 
 
 def main() -> int:

@@ -10,11 +10,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from coord._consensus.raft.membership import MemberRecord, Membership, membership_of
-from simulation.configs import every_half, halves
+from simulated.simulation.configs import every_half, halves
 
 if TYPE_CHECKING:
-    from simulation.orders import Order
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.orders import Order
+    from simulated.simulation.simulator import GroupSimulation
 
 #: So many memberships may follow from those there are before nobody looks further.
 _FOLLOWING_MAX = 200

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
-from simulation.knobs import Knobs, draw
-from simulation.simulator import FaultId, GroupSimulation
+from simulated.simulation.knobs import Knobs, draw
+from simulated.simulation.simulator import FaultId, GroupSimulation
 
 #: Knobs of parts of a simulation are named with the part.
 _PARTS = ("conditions", "hardware")

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from simulation.mutation import Mutant
+    from simulated.simulation.mutation import Mutant
 
 FILE = Path(__file__).with_name("CAUGHT.txt")
 

@@ -18,12 +18,12 @@ from coord._features.calls.local_view import begin_watch
 from coord.errors import Compacted, CoordError, OutcomeUnknown, QuotaExceeded
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
-from simulation.history import ClientOperation, Histories
-from simulation.knobs import NEVER
-from simulation.rules import FlooredRead
+from simulated.simulation.history import ClientOperation, Histories
+from simulated.simulation.knobs import NEVER
+from simulated.simulation.rules import FlooredRead
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 _OK, _CONFLICT = 0, 4
 _NANOSECONDS = 1_000_000_000

@@ -15,7 +15,7 @@ from coord._consensus.raft.membership import MemberRecord, Membership, membershi
 if TYPE_CHECKING:
     from coord._consensus.raft.log import RaftLog
     from coord.testing.process import SimProcess
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: The index that set a membership, and the membership.
 Config = tuple[int, Membership]

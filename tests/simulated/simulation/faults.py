@@ -14,11 +14,11 @@ from coord._consensus.raft.roles import LEADER
 from coord.testing.network import Link, between
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
-from simulation.knobs import NEVER
+from simulated.simulation.knobs import NEVER
 from support.disk_faults import rot
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 _DOWN_SECONDS = (0.05, 5.0)
 _PAUSE_SECONDS = (0.1, 8.0)

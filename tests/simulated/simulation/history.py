@@ -12,7 +12,7 @@ from coord.testing.process import SimProcess
 from coord.testing.revisions import check_revisions
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: What is given to the search: operations, and writes of unknown outcome among them.
 _PART_MAX, _UNKNOWN_MAX = 100, 3

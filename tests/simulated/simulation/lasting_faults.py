@@ -6,7 +6,7 @@ from coord._reporting.facts import Facts
 from coord._reporting.problem_kinds import CRITICAL
 from coord._reporting.problems import find_problems
 from coord.testing.random_streams import stream
-from simulation.simulator import GroupSimulation, Stuck
+from simulated.simulation.simulator import GroupSimulation, Stuck
 
 #: A group that has not committed for this many seconds must show a problem on every running host.
 OUTAGE_SECONDS = 30

@@ -15,10 +15,10 @@ from coord._client.lock_cache import IDLE_SECONDS
 from coord._client.lock_request import GRANTED, LockRequest
 from coord._consensus.machine import replies
 from coord.testing.process import SimProcess
-from simulation.truth import Truth
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: What watchers of one session may be told after what. VALID to SUSPENDED is for processes that stood still.
 _AFTER = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from simulation.run import Totals
+from simulated.simulation.run import Totals
 from support.checkout import ROOT
 
 LEDGER = Path(__file__).with_name("LEDGER.md")

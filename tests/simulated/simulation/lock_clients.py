@@ -17,11 +17,11 @@ from coord._consensus.wire.version import active
 from coord.errors import QuotaExceeded
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
-from simulation.knobs import NEVER
-from simulation.leases import Asked
+from simulated.simulation.knobs import NEVER
+from simulated.simulation.leases import Asked
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 _NANOSECONDS = 1_000_000_000
 _PERMITS = 2

@@ -12,10 +12,10 @@ import msgpack
 
 from coord._consensus.machine.lock_table import HoldRecord
 from coord._consensus.raft.batch import Batch
-from simulation.truth import Truth
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 _OPEN, _TICK, _EPOCH, _TRANSACTION = 1, 3, 6, 34
 _ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE = 48, 49, 50, 51, 52

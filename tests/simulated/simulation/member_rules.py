@@ -24,12 +24,12 @@ from coord._consensus.raft.messages import SnapshotMeta, SnapshotOffer
 from coord._consensus.raft.roles import LEADER
 from coord._consensus.wire.peer_messages import AnyMessage, ChangeRequest
 from coord.testing.process import SimProcess
-from simulation.configs import can_miss_each_other, halves
-from simulation.truth import Truth
+from simulated.simulation.configs import can_miss_each_other, halves
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.orders import Order
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.orders import Order
+    from simulated.simulation.simulator import GroupSimulation
 
 #: How many lengths of a leader's log are remembered.
 _LENGTHS_KEPT = 400

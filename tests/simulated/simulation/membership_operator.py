@@ -27,13 +27,13 @@ from coord.errors import CoordError, MembershipError
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.random_streams import stream
-from simulation.knobs import NEVER
-from simulation.member_rules import asked_for
-from simulation.orders import Order
-from simulation.register_clients import has_lost_acceptors
+from simulated.simulation.knobs import NEVER
+from simulated.simulation.member_rules import asked_for
+from simulated.simulation.orders import Order
+from simulated.simulation.register_clients import has_lost_acceptors
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: Orders at a time.
 _OPEN_MAX = 2

@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from simulation.caught import Catch
-    from simulation.mutation import Mutant
+    from simulated.simulation.caught import Catch
+    from simulated.simulation.mutation import Mutant
 
 #: A mutant that survives this many seeds counts as missed.
 BUDGET = 2000
@@ -62,7 +62,7 @@ class SearchResult(NamedTuple):
 
 def search(name: str, start: int = 1, budget: int = BUDGET, chaos_seconds: float = math.inf) -> SearchResult:
     """Try consecutive seeds until a checker or an assertion in coord detects the mutant."""
-    from simulation.mutants import MUTANTS, applied
+    from simulated.simulation.mutants import MUTANTS, applied
 
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     began, number, checker, message = time.perf_counter(), 0, MISSED, ""
@@ -89,8 +89,8 @@ def search(name: str, start: int = 1, budget: int = BUDGET, chaos_seconds: float
 def checker_of(error: AssertionError) -> str:
     """Return the kind of checker that raised `error`."""
     from coord.testing.anomalies import HistoryViolation
-    from simulation.simulator import Stuck
-    from simulation.truth import Violation
+    from simulated.simulation.simulator import Stuck
+    from simulated.simulation.truth import Violation
 
     message = str(error).partition("\n")[0]
     if isinstance(error, Stuck):
@@ -110,8 +110,8 @@ def cheapest(name: str, tries: int, budget: int) -> Catch | None:
 
     The recorded seed is tried first, then the seeds with the shortest simulations.
     """
-    from simulation import caught
-    from simulation.mutants import MUTANTS, applied
+    from simulated.simulation import caught
+    from simulated.simulation.mutants import MUTANTS, applied
 
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)
     known = caught.read().get(name)
@@ -132,8 +132,8 @@ def cheapest(name: str, tries: int, budget: int) -> Catch | None:
 
 def record(mutants: list[Mutant], tries: int, budget: int, jobs: int) -> list[str]:
     """Record the seeds that catch `mutants`, and return the names of the mutants that were missed."""
-    from simulation import caught
-    from simulation.mutants import MUTANTS
+    from simulated.simulation import caught
+    from simulated.simulation.mutants import MUTANTS
 
     names = [mutant.name for mutant in mutants]
     with ProcessPoolExecutor(jobs) as pool:
@@ -151,7 +151,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--record", action="store_true", help="record the fastest seed instead of printing a table")
     options = parser.parse_args()
-    from simulation.mutants import MUTANTS
+    from simulated.simulation.mutants import MUTANTS
 
     mutants = [mutant for mutant in MUTANTS if options.only in f"{mutant.name} {mutant.origin}"]
     if not mutants:

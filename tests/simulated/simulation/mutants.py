@@ -10,14 +10,14 @@ frames for a member that has lost its disk.
 
 from __future__ import annotations
 
-from simulation.mutants_consensus import CONSENSUS
-from simulation.mutants_follower_commit import FOLLOWER_COMMIT
-from simulation.mutants_locks import LOCKS
-from simulation.mutants_members import MEMBERS
-from simulation.mutants_service import SERVICE
-from simulation.mutants_silence import SILENCE
-from simulation.mutants_storage import STORAGE
-from simulation.mutation import Mutant, applied
+from simulated.simulation.mutants_consensus import CONSENSUS
+from simulated.simulation.mutants_follower_commit import FOLLOWER_COMMIT
+from simulated.simulation.mutants_locks import LOCKS
+from simulated.simulation.mutants_members import MEMBERS
+from simulated.simulation.mutants_service import SERVICE
+from simulated.simulation.mutants_silence import SILENCE
+from simulated.simulation.mutants_storage import STORAGE
+from simulated.simulation.mutation import Mutant, applied
 
 MUTANTS: list[Mutant] = [*CONSENSUS, *FOLLOWER_COMMIT, *STORAGE, *SERVICE, *LOCKS, *MEMBERS, *SILENCE]
 

@@ -7,7 +7,7 @@ from coord._consensus.raft.core import Core
 from coord._consensus.raft.progress import Progress
 from coord._consensus.raft.read_index import ForwardedReads, PendingReads
 from coord._member.replica import Replica
-from simulation.mutation import (
+from simulated.simulation.mutation import (
     cut_off_leaders,
     late_answers,
     leases,
@@ -22,7 +22,7 @@ from simulation.mutation import (
     slow_rounds,
     stale_leaders,
 )
-from simulation.scenarios import (
+from simulated.simulation.scenarios import (
     a_damaged_member_promises_nothing,
     a_leader_whose_disk_hangs,
     a_question_gets_lost,
@@ -35,8 +35,8 @@ from simulation.scenarios import (
     rests_without_a_leader,
     the_membership_changes_one_step_at_a_time,
 )
-from simulation.scenarios_disks import a_snapshot_leaves_what_follows_it
-from simulation.scenarios_members import (
+from simulated.simulation.scenarios_disks import a_snapshot_leaves_what_follows_it
+from simulated.simulation.scenarios_members import (
     hands_over_to_nobody,
 )
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from coord._consensus.raft import follower_commit, leader
 from coord._consensus.raft.core import Core
 from coord._member.freshness import Freshness
-from simulation.mutation import mutant
-from simulation.scenarios_follower_commit import (
+from simulated.simulation.mutation import mutant
+from simulated.simulation.scenarios_follower_commit import (
     a_follower_commits_only_what_it_shares_with_the_leader,
     a_leader_with_a_read_lease_commits_first,
     a_learner_and_the_leader_commit_nothing,

@@ -17,7 +17,7 @@ from coord._member.applier import Applier
 from coord._member.leader_tasks import LeaderTasks
 from coord._member.replica import Replica
 from coord.options import Options
-from simulation.mutation import (
+from simulated.simulation.mutation import (
     cached_locks,
     contended_locks,
     delayed_locks,
@@ -29,7 +29,7 @@ from simulation.mutation import (
     revoked_locks,
     semaphores,
 )
-from simulation.scenarios_locks import (
+from simulated.simulation.scenarios_locks import (
     a_cancel_overtakes_its_acquire,
     a_dead_process_opens_its_session_late,
     a_member_that_leaves_holds_nothing,

@@ -10,7 +10,7 @@ from coord._member import joining
 from coord._member.joining import Joining
 from coord._member.membership_requests import MembershipRequests
 from coord._member.state import ReplicaState
-from simulation.mutation import (
+from simulated.simulation.mutation import (
     bootstrap_expects_all,
     changing_members,
     cut_off_changes,
@@ -18,7 +18,7 @@ from simulation.mutation import (
     quickly_changing_members,
     slow_joiners,
 )
-from simulation.scenarios_changes import (
+from simulated.simulation.scenarios_changes import (
     a_late_answer_of_one_that_was_removed,
     a_lost_disk_is_refused_and_then_replaced,
     a_membership_is_taken_back,
@@ -38,7 +38,7 @@ from simulation.scenarios_changes import (
     two_of_one_name_ask_for_one_vote,
     who_waits_to_be_taken_in_founds_nothing,
 )
-from simulation.scenarios_members import refused_by_one_after_the_other
+from simulated.simulation.scenarios_members import refused_by_one_after_the_other
 
 _MIN = "return min(held_by_quorum(voters, value) for voters in quorums)"
 _ONE_AT_A_TIME = "leading.requested_changes = {change: core.now}; requested_at = leading.heartbeat_due = core.now"

@@ -22,7 +22,7 @@ from coord._member.freshness import Freshness
 from coord._member.leader_tasks import LeaderTasks
 from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
-from simulation.mutation import (
+from simulated.simulation.mutation import (
     damaged_frames,
     fickle_leaders,
     impatient_callers,
@@ -41,10 +41,10 @@ from simulation.mutation import (
     watched_snapshots,
     wiped_disks,
 )
-from simulation.scenarios import (
+from simulated.simulation.scenarios import (
     falls_due_in_an_idle_group,
 )
-from simulation.scenarios_members import (
+from simulated.simulation.scenarios_members import (
     a_delete_of_nothing,
     a_session_ends_while_its_member_is_away,
     a_session_lost_in_a_snapshot,

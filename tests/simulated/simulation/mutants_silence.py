@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coord._member.peer_monitor import PeerMonitor
-from simulation.mutation import mutant
-from simulation.scenarios_silence import (
+from simulated.simulation.mutation import mutant
+from simulated.simulation.scenarios_silence import (
     a_busy_leader_is_waited_for,
     a_stopped_leader_is_replaced_at_once,
     a_stopped_leader_keeps_its_lease,

@@ -10,7 +10,7 @@ from coord._consensus.storage.snapshots import SnapshotFile, SnapshotStore
 from coord._consensus.storage.wal import WriteAheadLog
 from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
-from simulation.mutation import (
+from simulated.simulation.mutation import (
     failing_disks,
     mutant,
     power_cuts,
@@ -21,8 +21,8 @@ from simulation.mutation import (
     snapshots,
     wiped_disks,
 )
-from simulation.scenarios import power_lost_after_a_lonely_mark
-from simulation.scenarios_disks import (
+from simulated.simulation.scenarios import power_lost_after_a_lonely_mark
+from simulated.simulation.scenarios_disks import (
     a_snapshot_knows_what_its_index_knew,
     one_snapshot_fails,
     one_snapshot_rots,

@@ -11,9 +11,9 @@ from typing import Any
 from coord._consensus.wire import peer_codec
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions
-from simulation.knobs import NEVER, Knobs, draw
-from simulation.rewrite import Edit, rewritten
-from simulation.simulator import RECOVERY_TIMEOUTS, GroupSimulation
+from simulated.simulation.knobs import NEVER, Knobs, draw
+from simulated.simulation.rewrite import Edit, rewritten
+from simulated.simulation.simulator import RECOVERY_TIMEOUTS, GroupSimulation
 
 
 def as_drawn(knobs: Knobs) -> None:

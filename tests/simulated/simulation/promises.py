@@ -32,10 +32,10 @@ from coord._consensus.wire.peer_messages import (
     KeepaliveResponse,
 )
 from coord.testing.process import SimProcess
-from simulation.truth import Truth
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: A request, an answer to one, bytes, or word to a stranger: they promise nothing.
 _HARMLESS = (Propose, Keepalive, SnapshotChunk, Unknown, Introduction, ChangeRequest, ChangeResponse)

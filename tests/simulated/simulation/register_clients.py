@@ -9,7 +9,7 @@ from coord._consensus.machine.roster import Roster, is_majority
 from coord._consensus.machine.values import pack
 from coord._consensus.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, SET, RegisterCall
 from coord.testing.random_streams import stream
-from paxos.checker import RecordedCall, check
+from simulated.paxos.checker import RecordedCall, check
 
 #: So few calls on each key that all their orders can be searched.
 _CALLS_PER_KEY = 10

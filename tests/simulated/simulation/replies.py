@@ -1,6 +1,6 @@
 """Checks every reply against an independent model of the replicated state.
 
-Neither the model (`machine.reference`) nor the command parsing here shares code with coord.
+Neither the model (`pure.machine.reference`) nor the command parsing here shares code with coord.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import msgpack
 from coord._consensus.machine.limits import Limits
 from coord._consensus.raft.batch import Batch
 from coord.testing.process import SimProcess
-from machine.lock_view import locks_of
-from machine.reference import Reference
-from simulation.truth import Truth
+from pure.machine.lock_view import locks_of
+from pure.machine.reference import Reference
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
 #: The commands of locks, by number.

@@ -29,13 +29,13 @@ from coord._consensus.raft.progress import REPLICATE
 from coord._consensus.raft.roles import CANDIDATE, LEADER
 from coord._consensus.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
 from coord.testing.process import SimProcess
-from simulation.configs import every_half
-from simulation.member_rules import MemberRules
-from simulation.promises import snapshot_of
-from simulation.truth import Truth
+from simulated.simulation.configs import every_half
+from simulated.simulation.member_rules import MemberRules
+from simulated.simulation.promises import snapshot_of
+from simulated.simulation.truth import Truth
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: So many of a member's streams a leader must know apart; a later one may push out the oldest.
 _STREAMS_REMEMBERED = 4

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from simulation.case import Case
-from simulation.probes import PROBES, watched
-from simulation.simulator import GroupSimulation
+from simulated.simulation.case import Case
+from simulated.simulation.probes import PROBES, watched
+from simulated.simulation.simulator import GroupSimulation
 
 #: Seeds one process runs before it reports.
 _CHUNK = 25

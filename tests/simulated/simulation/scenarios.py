@@ -37,9 +37,9 @@ from coord.testing.disk import DurableState
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions, between
 from coord.testing.process import SimProcess
-from simulation.knobs import Knobs
-from simulation.rules import FlooredRead
-from simulation.simulator import GroupSimulation
+from simulated.simulation.knobs import Knobs
+from simulated.simulation.rules import FlooredRead
+from simulated.simulation.simulator import GroupSimulation
 
 NAMES = {name: f"ipc://{name}" for name in "abc"}
 #: No scenario takes half as many: one in which more happens never ends.

@@ -19,9 +19,9 @@ from coord._consensus.wire.peer_messages import Introduction
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.network import between
 from coord.testing.process import SimProcess
-from simulation.orders import Order
-from simulation.scenarios import NAMES, batch, leader_of, let_pass, quiet, until
-from simulation.simulator import GroupSimulation
+from simulated.simulation.orders import Order
+from simulated.simulation.scenarios import NAMES, batch, leader_of, let_pass, quiet, until
+from simulated.simulation.simulator import GroupSimulation
 
 
 def furnish(sim: GroupSimulation, place: str, name: str, *, known: tuple[str, ...] = ("a", "b", "c")) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from coord._consensus.raft.membership import DEMOTE, PROMOTE
 from coord.testing.network import between
-from simulation.scenarios import leader_of, let_pass, quiet, until
-from simulation.scenarios_changes import add_voter, ask, back, carried_out, has_all, others, out, votes
-from simulation.simulator import GroupSimulation
+from simulated.simulation.scenarios import leader_of, let_pass, quiet, until
+from simulated.simulation.scenarios_changes import add_voter, ask, back, carried_out, has_all, others, out, votes
+from simulated.simulation.simulator import GroupSimulation
 
 
 def four_voters(seed):

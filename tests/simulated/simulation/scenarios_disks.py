@@ -11,8 +11,8 @@ from coord._consensus.raft.messages import Append, SnapshotMeta
 from coord._consensus.storage.snapshots import snapshot_name
 from coord.testing.disk import DATA, DurableState
 from coord.testing.process import Crash, SimProcess
-from simulation.scenarios import NAMES, batch, follower, leader_of, let_pass, persists, quiet, until
-from simulation.simulator import GroupSimulation
+from simulated.simulation.scenarios import NAMES, batch, follower, leader_of, let_pass, persists, quiet, until
+from simulated.simulation.simulator import GroupSimulation
 from support.storage_state import segment_count
 
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 from coord._consensus.raft.batch import encode_entry
 from coord._consensus.raft.membership import ADD
 from coord._consensus.raft.messages import Append, AppendResponse, LeaderPersisted, Propose
-from simulation.scenarios import leader_of, let_pass, quiet, read, until
-from simulation.scenarios_changes import add_voter, ask, carried_out, furnish, others, out
-from simulation.simulator import GroupSimulation
+from simulated.simulation.scenarios import leader_of, let_pass, quiet, read, until
+from simulated.simulation.scenarios_changes import add_voter, ask, carried_out, furnish, others, out
+from simulated.simulation.simulator import GroupSimulation
 from support.raft_cluster import Member, batch, membership_with, messages
 
 #: Seconds for which a disk hangs here. The leader does not notice a stall this short.

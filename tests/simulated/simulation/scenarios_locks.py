@@ -10,10 +10,10 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.raft.batch import encode_entry
 from coord.testing.network import between
 from coord.testing.process import SimProcess
-from simulation.knobs import Knobs
-from simulation.leases import LOST, Asked
-from simulation.scenarios import leader_of, let_pass, quiet, until
-from simulation.simulator import GroupSimulation
+from simulated.simulation.knobs import Knobs
+from simulated.simulation.leases import LOST, Asked
+from simulated.simulation.scenarios import leader_of, let_pass, quiet, until
+from simulated.simulation.simulator import GroupSimulation
 
 
 def _knobs(**knobs: Any) -> Knobs:

@@ -11,8 +11,8 @@ from coord._consensus.wire.peer_codec import encode
 from coord.errors import OutcomeUnknown
 from coord.testing.network import between
 from coord.testing.random_streams import stream
-from simulation.scenarios import leader_of, let_pass, quiet, until
-from simulation.simulator import GroupSimulation
+from simulated.simulation.scenarios import leader_of, let_pass, quiet, until
+from simulated.simulation.simulator import GroupSimulation
 
 
 def frames_are_misdirected(seed: int) -> None:

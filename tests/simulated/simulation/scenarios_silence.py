@@ -11,8 +11,8 @@ from coord._consensus.raft.roles import LEADER
 from coord.testing.network import between
 from coord.testing.process import SimProcess
 from coord.transports.base import PAUSED, PROCESS_PAUSED
-from simulation.scenarios import leader_of, let_pass, quiet
-from simulation.simulator import GroupSimulation
+from simulated.simulation.scenarios import leader_of, let_pass, quiet
+from simulated.simulation.simulator import GroupSimulation
 
 #: The shortest election timeout of these simulations.
 TIMEOUT = 1.5

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from simulation.case import Case, kind_of
-from simulation.knobs import NEVER
-from simulation.simulator import FaultId
+from simulated.simulation.case import Case, kind_of
+from simulated.simulation.knobs import NEVER
+from simulated.simulation.simulator import FaultId
 
 #: (knob, what would be simpler).
 _SIMPLER: list[tuple[str, float | int | bool]] = [

@@ -25,20 +25,20 @@ from coord.testing.network import Link
 from coord.testing.process import SimProcess, Watcher
 from coord.testing.random_streams import stream
 from coord.testing.simulation import Simulation
-from simulation.atlas import Atlas
-from simulation.clients import Clients
-from simulation.faults import Faults
-from simulation.knobs import Knobs, draw
-from simulation.leases import Leases
-from simulation.lock_clients import LockClients
-from simulation.lock_rules import LockRules
-from simulation.membership_operator import Operator
-from simulation.promises import Promises
-from simulation.register_clients import RegisterClients
-from simulation.replies import Replies
-from simulation.rules import Rules
-from simulation.steady_load import SteadyLoad
-from simulation.truth import Truth
+from simulated.simulation.atlas import Atlas
+from simulated.simulation.clients import Clients
+from simulated.simulation.faults import Faults
+from simulated.simulation.knobs import Knobs, draw
+from simulated.simulation.leases import Leases
+from simulated.simulation.lock_clients import LockClients
+from simulated.simulation.lock_rules import LockRules
+from simulated.simulation.membership_operator import Operator
+from simulated.simulation.promises import Promises
+from simulated.simulation.register_clients import RegisterClients
+from simulated.simulation.replies import Replies
+from simulated.simulation.rules import Rules
+from simulated.simulation.steady_load import SteadyLoad
+from simulated.simulation.truth import Truth
 from support.describe import describe_core, describe_log, describe_progress
 
 #: How long a group may take to recover, in longest election timeouts.

@@ -12,7 +12,7 @@ from coord._consensus.machine import commands, replies
 from coord.testing.process import SimProcess
 
 if TYPE_CHECKING:
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: The load starts this many seconds before the faults end, so that they hit some of its writes.
 _LEAD_SECONDS = 1.0

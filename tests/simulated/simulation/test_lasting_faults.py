@@ -4,8 +4,8 @@ import pytest
 
 from coord._consensus.wire.peer_messages import HEALTHY
 from coord._member.assessments import Assessments
-from simulation.lasting_faults import LastingFaults
-from simulation.simulator import Stuck
+from simulated.simulation.lasting_faults import LastingFaults
+from simulated.simulation.simulator import Stuck
 from support.slow import seed_parameters
 
 #: In this simulation, the followers' disks stall while they keep answering the leader.

@@ -19,14 +19,14 @@ from pathlib import Path
 import pytest
 
 from coord._consensus.raft import follower, quorum
-from simulation import caught
-from simulation.caught import Catch
-from simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary
-from simulation.mutants import MUTANTS, applied
-from simulation.mutation import Mutant, as_drawn
-from simulation.rewrite import Edit, rewritten
-from simulation.simulator import Stuck
-from simulation.truth import Violation
+from simulated.simulation import caught
+from simulated.simulation.caught import Catch
+from simulated.simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary
+from simulated.simulation.mutants import MUTANTS, applied
+from simulated.simulation.mutation import Mutant, as_drawn
+from simulated.simulation.rewrite import Edit, rewritten
+from simulated.simulation.simulator import Stuck
+from simulated.simulation.truth import Violation
 
 #: Guards against dropping a table of mutants by accident.
 _MUTANTS_MIN = 225
@@ -117,7 +117,7 @@ def test_a_missed_mutant_is_reported() -> None:
 )
 def test_an_outdated_mutant_fails_its_test(old: str, new: str, error: str, monkeypatch: pytest.MonkeyPatch) -> None:
     outdated = replace(MUTANTS[0], edits=(Edit(follower, "_acknowledge", old, new),), scenario=None)
-    monkeypatch.setattr("simulation.mutants.MUTANTS", [outdated])
+    monkeypatch.setattr("simulated.simulation.mutants.MUTANTS", [outdated])
     result = search(outdated.name)
     assert result[:3] == (outdated.name, 0, BROKEN)
     with pytest.raises(AssertionError, match=error):

@@ -5,31 +5,31 @@ from importlib import import_module
 
 import pytest
 
-from exhaustive.mutants import applied as applied_to_search
-from paxos.mutants import edits_of
-from simulation.rewrite import Edit, rewritten
-from storage.mutants import applied as applied_to_storage
+from simulated.exhaustive.mutants import applied as applied_to_search
+from simulated.paxos.mutants import edits_of
+from simulated.simulation.rewrite import Edit, rewritten
+from simulated.storage.mutants import applied as applied_to_storage
 from support.checkout import TESTS
 
 #: For each module that has `MUTANTS`, a function that applies one row of that table.
 TABLES = {
-    "api.test_ttl": lambda row: rewritten([Edit(*row[1:])]),
-    "commits.mutants": lambda edit: rewritten([edit]),
-    "elastic.mutants": lambda mutant: rewritten([mutant.edit]),
-    "elastic.test_majority_lost": lambda row: rewritten([row[0]]),
-    "elastic.test_returning_voters": lambda row: rewritten([row[0]]),
-    "exhaustive.mutants": applied_to_search,
-    "machine.test_reference_mutants": lambda edit: rewritten([edit]),
-    "paxos.mutants": lambda row: rewritten(edits_of(row)),
-    "paxos.test_exhaustive": lambda edit: rewritten([edit]),
-    "postgres.backend_mutants": lambda mutant: rewritten([mutant.edit]),
-    "postgres.test_database_cost": lambda row: rewritten([row.values[1]]),
-    "remote.test_reads": lambda row: rewritten([row[2]]),
-    "remote.test_steady_load": lambda edit: rewritten([edit]),
-    "simulation.mutants": lambda mutant: rewritten(mutant.edits),
-    "storage.mutants": applied_to_storage,
-    "unsynced.test_lock_shortcut": lambda edit: rewritten([edit]),
-    "unsynced.test_unsynced_locks": lambda row: rewritten([row[0]]),
+    "simulated.api.test_ttl": lambda row: rewritten([Edit(*row[1:])]),
+    "simulated.commits.mutants": lambda edit: rewritten([edit]),
+    "simulated.elastic.mutants": lambda mutant: rewritten([mutant.edit]),
+    "simulated.elastic.test_majority_lost": lambda row: rewritten([row[0]]),
+    "simulated.elastic.test_returning_voters": lambda row: rewritten([row[0]]),
+    "simulated.exhaustive.mutants": applied_to_search,
+    "pure.machine.test_reference_mutants": lambda edit: rewritten([edit]),
+    "simulated.paxos.mutants": lambda row: rewritten(edits_of(row)),
+    "simulated.paxos.test_exhaustive": lambda edit: rewritten([edit]),
+    "simulated.postgres.backend_mutants": lambda mutant: rewritten([mutant.edit]),
+    "simulated.postgres.test_database_cost": lambda row: rewritten([row.values[1]]),
+    "simulated.remote.test_reads": lambda row: rewritten([row[2]]),
+    "simulated.remote.test_steady_load": lambda edit: rewritten([edit]),
+    "simulated.simulation.mutants": lambda mutant: rewritten(mutant.edits),
+    "simulated.storage.mutants": applied_to_storage,
+    "simulated.unsynced.test_lock_shortcut": lambda edit: rewritten([edit]),
+    "simulated.unsynced.test_unsynced_locks": lambda row: rewritten([row[0]]),
 }
 
 
@@ -46,6 +46,6 @@ def test_every_table_of_edits_is_listed():
     found = set()
     for path in TESTS.rglob("*.py"):
         text = path.read_text(encoding="utf-8")
-        if re.search(r"^_?MUTANTS\b", text, re.MULTILINE) and re.search(r"from simulation\.(rewrite|mutation) ", text):
-            found.add(f"{path.parent.name}.{path.stem}")
+        if re.search(r"^_?MUTANTS\b", text, re.MULTILINE) and re.search(r"from [\w.]+\.(rewrite|mutation) ", text):
+            found.add(".".join(path.relative_to(TESTS).with_suffix("").parts))
     assert found == TABLES.keys()

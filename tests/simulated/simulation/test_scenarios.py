@@ -7,16 +7,16 @@ from collections.abc import Callable
 
 import pytest
 
-from simulation import caught
-from simulation.mutants import MUTANTS
-from simulation.scenarios import SCENARIOS
-from simulation.scenarios_changes import CHANGE_SCENARIOS
-from simulation.scenarios_demotions import DEMOTION_SCENARIOS
-from simulation.scenarios_disks import DISK_SCENARIOS
-from simulation.scenarios_follower_commit import FOLLOWER_COMMIT_SCENARIOS
-from simulation.scenarios_locks import LOCK_SCENARIOS
-from simulation.scenarios_members import MEMBER_SCENARIOS
-from simulation.scenarios_silence import SILENCE_SCENARIOS
+from simulated.simulation import caught
+from simulated.simulation.mutants import MUTANTS
+from simulated.simulation.scenarios import SCENARIOS
+from simulated.simulation.scenarios_changes import CHANGE_SCENARIOS
+from simulated.simulation.scenarios_demotions import DEMOTION_SCENARIOS
+from simulated.simulation.scenarios_disks import DISK_SCENARIOS
+from simulated.simulation.scenarios_follower_commit import FOLLOWER_COMMIT_SCENARIOS
+from simulated.simulation.scenarios_locks import LOCK_SCENARIOS
+from simulated.simulation.scenarios_members import MEMBER_SCENARIOS
+from simulated.simulation.scenarios_silence import SILENCE_SCENARIOS
 
 _ALL = [*SCENARIOS, *DISK_SCENARIOS, *MEMBER_SCENARIOS, *CHANGE_SCENARIOS, *LOCK_SCENARIOS, *SILENCE_SCENARIOS]
 _ALL += DEMOTION_SCENARIOS + FOLLOWER_COMMIT_SCENARIOS

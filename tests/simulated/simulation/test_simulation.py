@@ -9,12 +9,12 @@ import faulthandler
 
 import pytest
 
-from simulation.case import Case, kind_of, read_case
-from simulation.knobs import NEVER, draw
-from simulation.mutants import MUTANTS, applied
-from simulation.probes import PROBES, watched
-from simulation.run import Totals, run_chunk
-from simulation.shrink import shrink
+from simulated.simulation.case import Case, kind_of, read_case
+from simulated.simulation.knobs import NEVER, draw
+from simulated.simulation.mutants import MUTANTS, applied
+from simulated.simulation.probes import PROBES, watched
+from simulated.simulation.run import Totals, run_chunk
+from simulated.simulation.shrink import shrink
 from support.slow import slow_after
 
 #: Events that must occur in some simulation. Otherwise the simulations are too quiet to be meaningful.

@@ -12,12 +12,12 @@ from coord._consensus.machine.records import KeyChange
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.batch import COMMANDS, MEMBERSHIP, Batch
 from coord._consensus.raft.membership import membership_in
-from simulation.configs import Configs
+from simulated.simulation.configs import Configs
 
 if TYPE_CHECKING:
     from coord._consensus.raft.core import Core
     from coord.testing.process import SimProcess
-    from simulation.simulator import GroupSimulation
+    from simulated.simulation.simulator import GroupSimulation
 
 #: Seconds by which two floating-point computations of one duration may differ.
 _ROUNDING = 1e-6

@@ -14,9 +14,9 @@ from coord._consensus.storage.records import (
     read_segment_header,
 )
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
-from storage.crash_model import Found, ModelState, look
-from storage.crash_workload import mint_from
+from pure.storage.builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
+from simulated.storage.crash_model import Found, ModelState, look
+from simulated.storage.crash_workload import mint_from
 from support.disk_faults import crash_subsets
 
 

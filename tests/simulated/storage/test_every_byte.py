@@ -15,8 +15,8 @@ from collections.abc import Iterator
 import pytest
 
 from coord.testing.memory_disk import MemoryDisk
-from storage.builders import PATH
-from storage.damage import Made, directory, is_state, start
+from pure.storage.builders import PATH
+from simulated.storage.damage import Made, directory, is_state, start
 from support.disk_faults import truncate
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"

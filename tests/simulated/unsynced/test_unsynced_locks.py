@@ -15,8 +15,8 @@ from coord._consensus.storage.wal import WriteAheadLog
 from coord._member import unsynced_locks
 from coord._member.clients.session_reports import SessionReports
 from coord._member.lock_shortcut import LockShortcut
-from simulation.rewrite import Edit, rewritten
-from unsynced.one_host import ADDRESSES, TTL, Host, Member, PageCache, Violation, Worker, require
+from simulated.simulation.rewrite import Edit, rewritten
+from simulated.unsynced.one_host import ADDRESSES, TTL, Host, Member, PageCache, Violation, Worker, require
 
 LIMIT = 16
 slow = partial(pytest.param, marks=pytest.mark.slow)

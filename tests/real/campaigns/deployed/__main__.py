@@ -12,10 +12,10 @@ import random
 import sys
 from functools import partial
 
-from campaigns.command import Runner
-from campaigns.deployed.campaign import run
-from campaigns.deployed.injection import FAULTS
-from campaigns.faults.network import namespaces_allowed
+from real.campaigns.command import Runner
+from real.campaigns.deployed.campaign import run
+from real.campaigns.deployed.injection import FAULTS
+from real.campaigns.faults.network import namespaces_allowed
 
 
 def main() -> int:

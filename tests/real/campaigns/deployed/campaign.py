@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from campaigns.deployed import checks
-from campaigns.deployed.deployment import HOSTS, Deployment
-from campaigns.deployed.injection import FAULTS, Fault
-from campaigns.faults.record import read_records
 from coord._platform.clock import clock
+from real.campaigns.deployed import checks
+from real.campaigns.deployed.deployment import HOSTS, Deployment
+from real.campaigns.deployed.injection import FAULTS, Fault
+from real.campaigns.faults.record import read_records
 
 #: Each check must have covered at least this many items for each fault. A quiet machine reaches many times that.
 CHECKED_PER_FAULT = 10

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from campaigns.faults import checker, second_opinion
-from campaigns.faults.record import OK, Call, Recorded
 from coord.testing import history, linearizability
+from real.campaigns.faults import checker, second_opinion
+from real.campaigns.faults.record import OK, Call, Recorded
 
 
 def check_config(recorded: Recorded, final: Iterable[dict[str, list[Any]]]) -> dict[str, int]:

@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.deployed import progress, service
-from campaigns.deployed.progress import Statuses
-from campaigns.faults.clients import PREFIX
-from campaigns.faults.network import Namespaces
 from coord._consensus.storage.directory import LOCK
 from coord._platform.clock import clock
+from real.campaigns.deployed import progress, service
+from real.campaigns.deployed.progress import Statuses
+from real.campaigns.faults.clients import PREFIX
+from real.campaigns.faults.network import Namespaces
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from campaigns.deployed.deployment import CLIENTS, HELPER, HOSTS, MEMBERS, PRELOADED, SLOTS, THREAD, Deployment
-from campaigns.deployed.service import OPTIONS
-from campaigns.deployed.workload import STEADY_SECONDS
-from campaigns.faults.network import Way
 from coord._platform.clock import clock
+from real.campaigns.deployed.deployment import CLIENTS, HELPER, HOSTS, MEMBERS, PRELOADED, SLOTS, THREAD, Deployment
+from real.campaigns.deployed.service import OPTIONS
+from real.campaigns.deployed.workload import STEADY_SECONDS
+from real.campaigns.faults.network import Way
 from support.waiting import MAX_WAIT
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import median
 from typing import Any
 
-from campaigns.deployed.workload import ACTIVITIES, STEADY, STEADY_SECONDS
+from real.campaigns.deployed.workload import ACTIVITIES, STEADY, STEADY_SECONDS
 
 #: The status of the worker in each slot; empty while a new worker starts.
 Statuses = dict[str, dict[str, Any]]

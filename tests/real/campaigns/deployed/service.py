@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import coord
-from campaigns.deployed.workload import Workload
-from campaigns.faults.clients import PREFIX
+from real.campaigns.deployed.workload import Workload
+from real.campaigns.faults.clients import PREFIX
 from support.waiting import MAX_WAIT
 
 REST, FINAL = "rest", "final"

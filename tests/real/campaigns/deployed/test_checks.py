@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from campaigns.deployed import checks, progress
-from campaigns.deployed.campaign import CHECKED_PER_FAULT, Injected, Summary, schedule
-from campaigns.deployed.injection import FAULTS
-from campaigns.deployed.workload import ACTIVITIES, STEADY
-from campaigns.faults.record import OK, REFUSED, UNKNOWN, Call, Event, Recorded, Watched
+from real.campaigns.deployed import checks, progress
+from real.campaigns.deployed.campaign import CHECKED_PER_FAULT, Injected, Summary, schedule
+from real.campaigns.deployed.injection import FAULTS
+from real.campaigns.deployed.workload import ACTIVITIES, STEADY
+from real.campaigns.faults.record import OK, REFUSED, UNKNOWN, Call, Event, Recorded, Watched
 
 
 def call(process: str, op: str, at: float, asked: dict[str, Any], outcome: str = OK, **answer: Any) -> Call:

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.clients import KEY_SECONDS, KEYS, PREFIX, TIMEOUTS, Clients
-from campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
 from coord._platform.clock import clock
+from real.campaigns.faults.clients import KEY_SECONDS, KEYS, PREFIX, TIMEOUTS, Clients
+from real.campaigns.faults.record import OK, REFUSED, UNKNOWN, Recorder
 
 STEADY = "steady writer"
 #: The clients that must succeed in every worker after a fault has healed.
@@ -82,7 +82,7 @@ class Workload(Clients):
             thread.start()
 
     def progress(self) -> dict[str, Any]:
-        """Return the part of the worker's status that `campaigns.deployed.progress` reads."""
+        """Return the part of the worker's status that `real.campaigns.deployed.progress` reads."""
         return {
             "succeeded": {**self._history.succeeded, **self._locks.succeeded},
             "steady writes": self._steady_writes,

@@ -15,8 +15,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from campaigns.drill.injections import FAULTS
-from campaigns.faults.network import namespaces_allowed
+from real.campaigns.drill.injections import FAULTS
+from real.campaigns.faults.network import namespaces_allowed
 from support.checkout import ROOT, search_path
 
 #: All processes of the round end with the supervisor. The directory is a mount point until then.
@@ -40,7 +40,14 @@ def main() -> None:
         compileall.compile_dir(ROOT / package, quiet=2)
     directory = tempfile.mkdtemp(prefix="coord-drill-")
     python = ["env", f"TMPDIR={directory}", f"PYTHONPATH={search_path()}", sys.executable, "-m"]
-    supervisor = [*python, "campaigns.drill.supervisor", directory, arguments.round, arguments.seed, arguments.minutes]
+    supervisor = [
+        *python,
+        "real.campaigns.drill.supervisor",
+        directory,
+        arguments.round,
+        arguments.seed,
+        arguments.minutes,
+    ]
     process = subprocess.Popen(
         ["sh", "-c", _ROUND, directory, *map(str, supervisor)],
         stdout=subprocess.PIPE,
@@ -55,7 +62,7 @@ def main() -> None:
             sys.exit(f"The round failed to start:\n{output}")
         output += line
     enter = ["nsenter", f"--mount=/proc/{pid}/ns/mnt", f"--pid=/proc/{pid}/ns/pid_for_children"]
-    console = shlex.join([*enter, *python, "campaigns.drill.console", directory])
+    console = shlex.join([*enter, *python, "real.campaigns.drill.console", directory])
     command = Path(directory, "drill")
     command.write_text(f'#!/bin/sh\nexec {console} "$@"\n')
     command.chmod(0o700)

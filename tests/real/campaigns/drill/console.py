@@ -12,8 +12,8 @@ import os
 import sys
 from pathlib import Path
 
-from campaigns.drill.hosts import CHECK_SECONDS, Host, check
-from campaigns.drill.injections import choose
+from real.campaigns.drill.hosts import CHECK_SECONDS, Host, check
+from real.campaigns.drill.injections import choose
 
 
 def main(directory: str, *words: str) -> int:

@@ -6,7 +6,7 @@ import random
 import re
 from collections.abc import Callable
 
-from campaigns.drill.hosts import LOAD_SETTINGS, NEW_SECRET, ORDERS, Host
+from real.campaigns.drill.hosts import LOAD_SETTINGS, NEW_SECRET, ORDERS, Host
 from support.waiting import until
 
 _EXPORT = """import coord

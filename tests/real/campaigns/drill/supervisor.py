@@ -8,10 +8,10 @@ import sys
 import time
 from pathlib import Path
 
-from campaigns.drill.hosts import create_hosts
-from campaigns.drill.injections import choose
-from campaigns.faults.network import Namespaces
-from k8s.isolation import protect_machine
+from real.campaigns.drill.hosts import create_hosts
+from real.campaigns.drill.injections import choose
+from real.campaigns.faults.network import Namespaces
+from real.k8s.isolation import protect_machine
 
 
 def main(directory: str, number: str, seed: str, minutes: str) -> None:

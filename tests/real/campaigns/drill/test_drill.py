@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.drill.injections import FAULTS, choose
-from campaigns.faults.network import namespaces_allowed
+from real.campaigns.drill.injections import FAULTS, choose
+from real.campaigns.faults.network import namespaces_allowed
 from support.checkout import TESTS
 from support.waiting import until
 

@@ -6,8 +6,8 @@ import argparse
 import sys
 from functools import partial
 
-from campaigns.command import Runner, matches, print_row, table
-from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
+from real.campaigns.command import Runner, matches, print_row, table
+from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 
 def attempt(runner: Runner, one: Scenario) -> list[str]:

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from campaigns.faults.record import CONFLICT, OK, REFUSED, WRITES, Call, Recorded, Watched
+from real.campaigns.faults.record import CONFLICT, OK, REFUSED, WRITES, Call, Recorded, Watched
 
 
 @dataclass(slots=True, frozen=True)

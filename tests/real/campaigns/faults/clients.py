@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from campaigns.faults.record import CONFLICT, REFUSED, UNKNOWN, Recorder
 from coord._platform.clock import clock
+from real.campaigns.faults.record import CONFLICT, REFUSED, UNKNOWN, Recorder
 
 PREFIX = "k/"
 #: Keys in use at a time, and for how long.

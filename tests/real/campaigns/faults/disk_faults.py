@@ -8,9 +8,9 @@ from concurrent.futures import TimeoutError as FutureTimeout
 from typing import Any
 
 import coord
-from campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
-from campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
-from campaigns.faults.scenarios import scenario
+from real.campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
+from real.campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
+from real.campaigns.faults.scenarios import scenario
 
 #: The log is written often, in small files, by a thread of its own.
 THREAD: dict[str, Any] = {**SMALL, "fsync": "thread"}

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.checker import Alone
-from campaigns.faults.network import Namespaces, Network, Plain, Proxies
-from campaigns.faults.record import Recorded, read_records
-from campaigns.parent import call_all
 from coord._platform.clock import clock
-from processes.harness import Group, MemberGone, MemberProcess
+from real.campaigns.faults.checker import Alone
+from real.campaigns.faults.network import Namespaces, Network, Plain, Proxies
+from real.campaigns.faults.record import Recorded, read_records
+from real.campaigns.parent import call_all
+from real.processes.harness import Group, MemberGone, MemberProcess
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

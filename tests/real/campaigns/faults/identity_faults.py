@@ -7,8 +7,8 @@ import shutil
 import pytest
 
 import coord
-from campaigns.faults.harness import QUICK, FaultMember, Harness, refused_start
-from campaigns.faults.scenarios import scenario
+from real.campaigns.faults.harness import QUICK, FaultMember, Harness, refused_start
+from real.campaigns.faults.scenarios import scenario
 
 #: Several election timeouts of QUICK.
 ALONE_SECONDS = 1.5

@@ -1,4 +1,4 @@
-"""A member process like `processes.member`, with its own clients and a disk that fails on demand."""
+"""A member process like `real.processes.member`, with its own clients and a disk that fails on demand."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any
 
 import coord
-from campaigns.child import run_child
-from campaigns.faults.clients import Clients
-from campaigns.faults.disk import FaultyDisk
-from campaigns.faults.record import Recorder
 from coord._backends.member import MemberBackend, _mint
 from coord._consensus.storage.directory import DataDirectory, open_directory
 from coord._member.joining import Joining, others
-from processes.member import Served
+from real.campaigns.child import run_child
+from real.campaigns.faults.clients import Clients
+from real.campaigns.faults.disk import FaultyDisk
+from real.campaigns.faults.record import Recorder
+from real.processes.member import Served
 
 
 class FaultyMember(MemberBackend):

@@ -14,7 +14,7 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
-from campaigns.faults.proxy import Link, Proxy
+from real.campaigns.faults.proxy import Link, Proxy
 from support.ports import free_addresses
 
 #: Sender and receiver.

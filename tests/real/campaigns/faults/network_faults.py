@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
-from campaigns.faults.network import Namespaces, Proxies
-from campaigns.faults.scenarios import scenario
 from coord._platform.clock import clock
+from real.campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
+from real.campaigns.faults.network import Namespaces, Proxies
+from real.campaigns.faults.scenarios import scenario
 
 FIVE: Any = {"members": "abcde", "pace": 0.02, "writers": 1, "readers": 1}
 #: Twice the longest election timeout of QUICK.

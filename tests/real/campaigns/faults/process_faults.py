@@ -5,9 +5,9 @@ from __future__ import annotations
 import itertools
 import random
 
-from campaigns.faults.disk import cut_power
-from campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
-from campaigns.faults.scenarios import scenario
+from real.campaigns.faults.disk import cut_power
+from real.campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
+from real.campaigns.faults.scenarios import scenario
 from support.waiting import MAX_WAIT
 
 #: Twice the longest election timeout of QUICK.

@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults import checker, second_opinion
-from campaigns.faults.checker import Alone
-from campaigns.faults.harness import QUICK, Harness, Measured, measure
-from campaigns.faults.network import namespaces_allowed
-from campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
 from coord._platform.clock import clock
+from real.campaigns.faults import checker, second_opinion
+from real.campaigns.faults.checker import Alone
+from real.campaigns.faults.harness import QUICK, Harness, Measured, measure
+from real.campaigns.faults.network import namespaces_allowed
+from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
 
 #: Checks of what need not come up in every run: watches that no snapshot interrupted, conflicts.
 MAY_BE_FEW = {"watched too", "conflicts"}
@@ -99,7 +99,7 @@ def scenario(
 def scenarios(quick: bool = False) -> list[Scenario]:
     """Return all scenarios, or only the quick ones."""
     # They register themselves.
-    from campaigns.faults import disk_faults, identity_faults, network_faults, process_faults, series
+    from real.campaigns.faults import disk_faults, identity_faults, network_faults, process_faults, series
 
     assert disk_faults and identity_faults and network_faults and process_faults and series
     return [one for one in _SCENARIOS.values() if one.quick or not quick]

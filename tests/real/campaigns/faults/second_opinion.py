@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from campaigns.faults.checker import Log, build_log
-from campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Call, Recorded, Watched
 from coord.testing import history
 from coord.testing.linearizability import UNDECIDED, check_config
 from coord.testing.revisions import check_revisions
 from coord.testing.watches import check_watch
+from real.campaigns.faults.checker import Log, build_log
+from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Call, Recorded, Watched
 
 _KINDS = {
     "put": history.PUT,

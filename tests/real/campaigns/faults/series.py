@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from campaigns.faults.disk_faults import UNCUT, leader_eio, rot, slow_leader
-from campaigns.faults.harness import SMALL, Harness
-from campaigns.faults.identity_faults import two_on_one, wiped
-from campaigns.faults.network_faults import (
+from real.campaigns.faults.disk_faults import UNCUT, leader_eio, rot, slow_leader
+from real.campaigns.faults.harness import SMALL, Harness
+from real.campaigns.faults.identity_faults import two_on_one, wiped
+from real.campaigns.faults.network_faults import (
     FIVE,
     chain,
     deaf_leader,
@@ -16,8 +16,14 @@ from campaigns.faults.network_faults import (
     isolate_the_leader,
     quorum_loss,
 )
-from campaigns.faults.process_faults import kill_all, kill_the_leader, pause_the_leader, pause_until_snapshot, power_cut
-from campaigns.faults.scenarios import scenario
+from real.campaigns.faults.process_faults import (
+    kill_all,
+    kill_the_leader,
+    pause_the_leader,
+    pause_until_snapshot,
+    power_cut,
+)
+from real.campaigns.faults.scenarios import scenario
 
 
 def _one_after_the_other(harness: Harness, *acts: Callable[[Harness], None]) -> None:

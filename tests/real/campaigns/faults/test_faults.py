@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.command import print_row
-from campaigns.faults import checker, second_opinion
-from campaigns.faults.harness import QUICK, Harness
-from campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
+from real.campaigns.command import print_row
+from real.campaigns.faults import checker, second_opinion
+from real.campaigns.faults.harness import QUICK, Harness
+from real.campaigns.faults.scenarios import HEAD, Scenario, network_for, run, scenarios
 
 ALL = os.environ.get("COORD_FAULTS") == "all"
 #: Kills, disk errors and power cuts run by default. The `deployed` campaign covers partitions and pauses.

@@ -11,9 +11,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from campaigns.command import matches, table
-from campaigns.hostile.attacks import ATTACKS
-from campaigns.hostile.campaign import HEAD, AttackedGroup
+from real.campaigns.command import matches, table
+from real.campaigns.hostile.attacks import ATTACKS
+from real.campaigns.hostile.campaign import HEAD, AttackedGroup
 
 #: In memory, where there is such a place: how long a disk takes is no part of what is measured.
 PLACE = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from campaigns.measuring import percentile
-from campaigns.parent import ScriptProcess
 from coord._consensus.security.keys import generate
-from processes.harness import Group, MemberProcess
+from real.campaigns.measuring import percentile
+from real.campaigns.parent import ScriptProcess
+from real.processes.harness import Group, MemberProcess
 from support.waiting import MAX_WAIT
 
 PROCESS = Path(__file__).with_name("process.py")

@@ -1,4 +1,4 @@
-"""A member or a legitimate client with keys, in its own process, controlled over pipes like `processes.member`."""
+"""A member or a legitimate client with keys, in its own process, controlled over pipes like `real.processes.member`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.child import run_child
 from coord._platform.clock import clock
-from processes.member import Served
+from real.campaigns.child import run_child
+from real.processes.member import Served
 
 #: What most systems allow a process.
 DESCRIPTORS = 1024

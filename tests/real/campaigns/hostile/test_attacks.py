@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from campaigns.hostile.attacks import ATTACKS
-from campaigns.hostile.campaign import GROWTH_MAX, AttackedGroup
+from real.campaigns.hostile.attacks import ATTACKS
+from real.campaigns.hostile.campaign import GROWTH_MAX, AttackedGroup
 
 #: The maximum duration. The attacks stop as soon as each has been rejected.
 SECONDS = 180.0

@@ -9,10 +9,10 @@ import argparse
 import sys
 from functools import partial
 
-from campaigns.command import Runner, matches, print_row, table
-from campaigns.faults.scenarios import network_for
-from campaigns.locks import measurements
-from campaigns.locks.campaign import HEAD, Campaign, Row, campaigns, run
+from real.campaigns.command import Runner, matches, print_row, table
+from real.campaigns.faults.scenarios import network_for
+from real.campaigns.locks import measurements
+from real.campaigns.locks.campaign import HEAD, Campaign, Row, campaigns, run
 
 
 def attempt(runner: Runner, campaign: Campaign) -> Row | None:

@@ -15,15 +15,15 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.harness import QUICK
-from campaigns.faults.scenarios import network_for
-from campaigns.locks import checker
-from campaigns.locks.checker import Wait
-from campaigns.locks.contenders import LOCK
-from campaigns.locks.harness import LockHarness
-from campaigns.locks.record import read_records
-from campaigns.locks.truth import replay
-from campaigns.measuring import percentile
+from real.campaigns.faults.harness import QUICK
+from real.campaigns.faults.scenarios import network_for
+from real.campaigns.locks import checker
+from real.campaigns.locks.checker import Wait
+from real.campaigns.locks.contenders import LOCK
+from real.campaigns.locks.harness import LockHarness
+from real.campaigns.locks.record import read_records
+from real.campaigns.locks.truth import replay
+from real.campaigns.measuring import percentile
 
 #: A grant may take so much longer than ttl and lock-delay: an election, and what comes before and after it.
 ALLOWED_SECONDS = 2.0

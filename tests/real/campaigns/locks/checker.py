@@ -1,6 +1,6 @@
 """Checks a lock, and the file that it protects, after its contenders were killed, paused or partitioned.
 
-The log defines the order of events (`campaigns.locks.truth`). The file and the contenders' records are compared with
+The log defines the order of events (`real.campaigns.locks.truth`). The file and the contenders' records are compared with
 it. Each `check_*` function raises AssertionError at a violation, and returns the number of items that it checked. Times
 are compared only where their order is causal. Durations are returned for the caller to assess.
 """
@@ -13,9 +13,9 @@ from contextlib import closing
 from dataclasses import dataclass
 from itertools import pairwise
 
-from campaigns.locks.harness import Fault
-from campaigns.locks.record import Held, Records
-from campaigns.locks.truth import Grant, Truth
+from real.campaigns.locks.harness import Fault
+from real.campaigns.locks.record import Held, Records
+from real.campaigns.locks.truth import Grant, Truth
 
 
 @dataclass(slots=True)

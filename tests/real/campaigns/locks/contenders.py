@@ -16,8 +16,8 @@ from contextlib import closing
 from typing import Any
 
 import coord
-from campaigns.faults.record import Recorder
 from coord._platform.clock import clock
+from real.campaigns.faults.record import Recorder
 
 LOCK = "shared/file"
 RESOURCE = "counter"

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.faults.harness import HANGS_SECONDS, Harness
-from campaigns.locks.contenders import LOCK, RESOURCE, create
-from campaigns.parent import call_all
 from coord._consensus.raft.batch import Batch, read_batch
 from coord._platform.clock import clock
+from real.campaigns.faults.harness import HANGS_SECONDS, Harness
+from real.campaigns.locks.contenders import LOCK, RESOURCE, create
+from real.campaigns.parent import call_all
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

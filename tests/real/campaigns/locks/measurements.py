@@ -12,12 +12,12 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from campaigns.locks.checker import check_order, check_replayed
-from campaigns.locks.harness import LockHarness
-from campaigns.locks.truth import replay
-from campaigns.measuring import percentile
-from campaigns.parent import call_all
-from processes.harness import MemberProcess
+from real.campaigns.locks.checker import check_order, check_replayed
+from real.campaigns.locks.harness import LockHarness
+from real.campaigns.locks.truth import replay
+from real.campaigns.measuring import percentile
+from real.campaigns.parent import call_all
+from real.processes.harness import MemberProcess
 
 #: `acquire(timeout=1)` returns within so many seconds.
 TIMEOUT, PUNCTUAL = 1.0, 1.1

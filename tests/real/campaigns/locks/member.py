@@ -1,4 +1,4 @@
-"""A member process like `processes.member`, whose threads contend for a lock or run a measurement."""
+"""A member process like `real.processes.member`, whose threads contend for a lock or run a measurement."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from campaigns.child import run_child
-from campaigns.faults.member import keep_to_proxies
-from campaigns.faults.record import Recorder
-from campaigns.locks.contenders import LOCK, Contenders
 from coord._platform.clock import clock
-from processes.member import Served
+from real.campaigns.child import run_child
+from real.campaigns.faults.member import keep_to_proxies
+from real.campaigns.faults.record import Recorder
+from real.campaigns.locks.contenders import LOCK, Contenders
+from real.processes.member import Served
 
 
 class LockServed(Served):

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults.record import read_lines
+from real.campaigns.faults.record import read_lines
 
 #: A request for a lock, as all members know it: session and number.
 RequestId = tuple[int, int]

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.locks.campaign import UNGUARDED, Campaign, campaigns, run
-from campaigns.locks.measurements import ALL, group
 from coord._platform.clock import clock
+from real.campaigns.locks.campaign import UNGUARDED, Campaign, campaigns, run
+from real.campaigns.locks.measurements import ALL, group
 
 FULL = os.environ.get("COORD_FAULTS") == "all"
 #: What a machine that others use too may add to a bound in seconds.

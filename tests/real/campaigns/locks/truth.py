@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from campaigns.locks.record import RequestId
 from coord._consensus.machine.lock_table import GONE, GRANTED
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.batch import COMMANDS, Batch
+from real.campaigns.locks.record import RequestId
 
 
 @dataclass(slots=True)

@@ -9,12 +9,12 @@ import argparse
 import sys
 from functools import partial
 
-from campaigns.command import Runner, matches, print_row, table
-from campaigns.membership import midway, misuse, rolling
-from campaigns.membership.campaign import HEAD, run
-from campaigns.membership.crowd import CROWDS
-from campaigns.membership.crowd import HEAD as CROWD_HEAD
-from campaigns.membership.crowd import run as run_crowd
+from real.campaigns.command import Runner, matches, print_row, table
+from real.campaigns.membership import midway, misuse, rolling
+from real.campaigns.membership.campaign import HEAD, run
+from real.campaigns.membership.crowd import CROWDS
+from real.campaigns.membership.crowd import HEAD as CROWD_HEAD
+from real.campaigns.membership.crowd import run as run_crowd
 
 
 def main() -> int:

@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults.harness import HANGS_SECONDS
-from campaigns.faults.record import OK, UNKNOWN
-from campaigns.faults.scenarios import check
-from campaigns.locks.campaign import CROWDED
-from campaigns.membership import service
-from campaigns.membership.harness import CALM, MembershipHarness
-from campaigns.membership.service import Gap
-from campaigns.parent import call_all
+from real.campaigns.faults.harness import HANGS_SECONDS
+from real.campaigns.faults.record import OK, UNKNOWN
+from real.campaigns.faults.scenarios import check
+from real.campaigns.locks.campaign import CROWDED
+from real.campaigns.membership import service
+from real.campaigns.membership.harness import CALM, MembershipHarness
+from real.campaigns.membership.service import Gap
+from real.campaigns.parent import call_all
 from support.waiting import MAX_WAIT
 
 #: Many processes on few processors; and a log that is cut short often, so that who joins needs a snapshot.

@@ -1,6 +1,6 @@
 """Safety checks for many clients: no lock with two holders, no gap in a watch, and no lost increment.
 
-`campaigns.faults.checker` checks the histories. Each `check_*` function raises AssertionError at a violation, and
+`real.campaigns.faults.checker` checks the histories. Each `check_*` function raises AssertionError at a violation, and
 returns the number of items that it checked.
 """
 

@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from campaigns.command import print_row
-from campaigns.membership import checker, service
-from campaigns.membership.harness import Action, MembershipHarness, usage
-from campaigns.parent import ScriptProcess, call_all
 from coord._platform.clock import clock
+from real.campaigns.command import print_row
+from real.campaigns.membership import checker, service
+from real.campaigns.membership.harness import Action, MembershipHarness, usage
+from real.campaigns.parent import ScriptProcess, call_all
 
 HEAD = [
     *("until, s", "leader", "members: % of a processor", "members: MiB", "clients: % of a processor", "clients: MiB"),

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from campaigns.faults import clients
-from campaigns.faults.record import Recorder
 from coord._platform.clock import clock
+from real.campaigns.faults import clients
+from real.campaigns.faults.record import Recorder
 
 #: Seconds a call may take. Nothing that a campaign does keeps a group from serving for so long.
 LONG_TIMEOUTS = (40.0, 40.0)

@@ -1,4 +1,4 @@
-"""A member process like `campaigns.faults.member`, which can also change the membership and report its costs."""
+"""A member process like `real.campaigns.faults.member`, which can also change the membership and report its costs."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from functools import partial
 from typing import Any
 
 import coord
-from campaigns.child import run_child
-from campaigns.faults.disk import FaultyDisk
-from campaigns.faults.member import FaultyServed, start
-from campaigns.faults.record import Recorder
-from campaigns.membership.load import Load
 from coord._member.leader_tasks import LeaderTasks
+from real.campaigns.child import run_child
+from real.campaigns.faults.disk import FaultyDisk
+from real.campaigns.faults.member import FaultyServed, start
+from real.campaigns.faults.record import Recorder
+from real.campaigns.membership.load import Load
 
 
 class CampaignServed(FaultyServed):

@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 import coord
-from campaigns.membership.campaign import OPTIONS, Campaign
-from campaigns.membership.harness import MembershipHarness, error_of
-from processes.harness import MemberGone
+from real.campaigns.membership.campaign import OPTIONS, Campaign
+from real.campaigns.membership.harness import MembershipHarness, error_of
+from real.processes.harness import MemberGone
 from support.waiting import MAX_WAIT
 
 #: Beyond any election timeout of these groups.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 
 import coord
-from campaigns.membership.campaign import Campaign
-from campaigns.membership.harness import PAUSE, MembershipHarness
-from campaigns.membership.midway import remove_the_stopped
+from real.campaigns.membership.campaign import Campaign
+from real.campaigns.membership.harness import PAUSE, MembershipHarness
+from real.campaigns.membership.midway import remove_the_stopped
 
 
 def lead(harness: MembershipHarness, name: str) -> None:

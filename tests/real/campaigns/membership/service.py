@@ -9,8 +9,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from campaigns.faults.record import read_lines
-from campaigns.membership.harness import Action
+from real.campaigns.faults.record import read_lines
+from real.campaigns.membership.harness import Action
 
 #: Of a member that was removed, or lost its disk: what it is asked has no effect, and it says why.
 REFUSALS = ("IdentityError", "ClosedError")

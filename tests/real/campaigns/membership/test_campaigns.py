@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.membership import crowd, midway, misuse, rolling
-from campaigns.membership.campaign import Campaign, run
-from campaigns.membership.crowd import CROWDS, Crowd
+from real.campaigns.membership import crowd, midway, misuse, rolling
+from real.campaigns.membership.campaign import Campaign, run
+from real.campaigns.membership.crowd import CROWDS, Crowd
 
 FULL = os.environ.get("COORD_FAULTS") == "all"
 CAMPAIGNS = [one for one in (*rolling.CAMPAIGNS, *midway.CAMPAIGNS) if one.quick or FULL]

@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import coord
-from campaigns.child import run_child
-from campaigns.faults.record import Recorder
-from campaigns.membership.load import ClientLoad
 from coord._platform.clock import clock
-from processes.member import Served
+from real.campaigns.child import run_child
+from real.campaigns.faults.record import Recorder
+from real.campaigns.membership.load import ClientLoad
+from real.processes.member import Served
 
 #: What each client of a crowd watches: numbered values of one key.
 FEED = "feed/"

@@ -9,8 +9,8 @@ import argparse
 import sys
 from functools import partial
 
-from campaigns.command import Runner, matches, table
-from campaigns.scale.measurements import ALL, FULL, HEAD, SMALL, Lines
+from real.campaigns.command import Runner, matches, table
+from real.campaigns.scale.measurements import ALL, FULL, HEAD, SMALL, Lines
 
 
 def main() -> int:

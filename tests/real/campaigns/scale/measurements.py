@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import coord
-from campaigns.measuring import resident_bytes
-from campaigns.parent import ScriptProcess
-from campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
+from real.campaigns.measuring import resident_bytes
+from real.campaigns.parent import ScriptProcess
+from real.campaigns.scale.seed import KEYS_MAX, SESSION, STATE_BYTES_MAX, Past, filled, put_command
 from support.checkout import ROOT, search_path
 
 HEAD = ["measured", "result"]

@@ -1,4 +1,4 @@
-"""A member process that times each iteration of its loop. It is controlled like `processes.member`."""
+"""A member process that times each iteration of its loop. It is controlled like `real.processes.member`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import coord
-from campaigns.child import run_child
-from campaigns.measuring import percentile, resident_bytes
-from campaigns.scale.seed import key_of, make_node
 from coord._client.loop import Loop
 from coord._member.replica import Replica
+from real.campaigns.child import run_child
+from real.campaigns.measuring import percentile, resident_bytes
+from real.campaigns.scale.seed import key_of, make_node
 
 
 class Member:

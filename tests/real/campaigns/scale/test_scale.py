@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from campaigns.scale.measurements import ALL, LOAD_TIMEOUT, SMALL, Measurement, Running, addresses_of, options_of
-from campaigns.scale.seed import Past, filled
+from real.campaigns.scale.measurements import ALL, LOAD_TIMEOUT, SMALL, Measurement, Running, addresses_of, options_of
+from real.campaigns.scale.seed import Past, filled
 
 SLOW = {"catching up", "restarting"}
 

@@ -18,9 +18,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from campaigns.command import Runner, table
-from campaigns.schedules import faults, journal
-from schedules.fleet import Event, Fleet
+from real.campaigns.command import Runner, table
+from real.campaigns.schedules import faults, journal
+from real.schedules.fleet import Event, Fleet
 from support.releases import PREVIOUS, RELEASE_0_3, unpack
 
 FAULTS: dict[str, Callable[[Fleet], list[Event]]] = {

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
 from coord import Options
-from schedules.fleet import Event, Fleet
+from real.campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
+from real.schedules.fleet import Event, Fleet
 from support.waiting import until
 
 #: Periods to wait for another worker. A fault that hit a run by chance blocks the job, and is ended and tried again.

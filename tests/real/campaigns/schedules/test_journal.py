@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from campaigns.schedules.journal import check, missed
-from schedules.fleet import Event
+from real.campaigns.schedules.journal import check, missed
+from real.schedules.fleet import Event
 
 
 def journal(text: str) -> list[Event]:

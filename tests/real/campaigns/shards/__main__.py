@@ -14,10 +14,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from campaigns.command import Runner
-from campaigns.shards import scenarios
-from campaigns.shards.fleet import ShardedFleet
-from campaigns.shards.scenarios import Results, start
+from real.campaigns.command import Runner
+from real.campaigns.shards import scenarios
+from real.campaigns.shards.fleet import ShardedFleet
+from real.campaigns.shards.scenarios import Results, start
 
 
 class Scenario(NamedTuple):

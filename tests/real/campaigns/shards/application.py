@@ -12,7 +12,7 @@ from pathlib import Path
 import coord
 from coord._platform import processes
 from coord._platform.clock import clock
-from elastic import pod_main, pod_system
+from real.elastic import pod_main, pod_system
 
 NAME = "mail"
 JOURNAL = "journal"

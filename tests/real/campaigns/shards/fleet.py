@@ -10,17 +10,17 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from campaigns.shards import journal
-from campaigns.shards.application import JOURNAL, NAME
 from coord._consensus.wire.owner_names import shown
 from coord._platform.clock import clock
 from coord._records.shard_layout import worker_prefix
-from elastic.fleet import DEADLINE, Pod
-from elastic.loopback import LoopbackFleet
+from real.campaigns.shards import journal
+from real.campaigns.shards.application import JOURNAL, NAME
+from real.elastic.fleet import DEADLINE, Pod
+from real.elastic.loopback import LoopbackFleet
 
-#: The master is `campaigns.shards.master` or gunicorn. With "preload", it opens the coordinator before it forks.
+#: The master is `real.campaigns.shards.master` or gunicorn. With "preload", it opens the coordinator before it forks.
 SERVERS = "fork", "fork-preload", "gunicorn", "gunicorn-preload"
-_MASTER = "import elastic.pod_system as s; s.install(); import campaigns.shards.master as m; m.main()"
+_MASTER = "import real.elastic.pod_system as s; s.install(); import real.campaigns.shards.master as m; m.main()"
 
 
 class ShardedFleet(LoopbackFleet):
@@ -61,7 +61,7 @@ class ShardedFleet(LoopbackFleet):
 
     def command(self, name: str) -> list[str]:
         if self.server(name).startswith("gunicorn"):
-            return [sys.executable, "-m", "gunicorn", "--config=python:campaigns.shards.gunicorn_config"]
+            return [sys.executable, "-m", "gunicorn", "--config=python:real.campaigns.shards.gunicorn_config"]
         return [sys.executable, "-c", _MASTER]
 
     # -- Actions

@@ -6,14 +6,14 @@ import importlib
 import json
 import os
 
-from elastic import pod_system
+from real.elastic import pod_system
 
 pod_system.install()
 _settings = json.loads(os.environ[pod_system.SETTINGS])
-_die_with = importlib.import_module("elastic.pod_main").die_with  # imports coord, so it must follow `install`
+_die_with = importlib.import_module("real.elastic.pod_main").die_with  # imports coord, so it must follow `install`
 _die_with(_settings["parent"])
 
-wsgi_app = "campaigns.shards.wsgi:application"
+wsgi_app = "real.campaigns.shards.wsgi:application"
 bind = f"unix:{_settings['name']}.sock"
 control_socket_disable = True
 workers = _settings["workers"]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import signal
 
-from campaigns.shards.application import Application
-from elastic.pod_main import die_with
+from real.campaigns.shards.application import Application
+from real.elastic.pod_main import die_with
 
 _SIGNALS = signal.SIGTERM, signal.SIGCHLD, signal.SIGTTIN
 

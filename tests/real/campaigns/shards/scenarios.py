@@ -10,12 +10,12 @@ import signal
 import statistics
 from collections.abc import Collection
 
-from campaigns.measuring import cpu_seconds
-from campaigns.shards import journal
-from campaigns.shards.application import NAME
-from campaigns.shards.fleet import ShardedFleet, pid_of
 from coord._platform.clock import clock
 from coord._records.shard_layout import plan_key
+from real.campaigns.measuring import cpu_seconds
+from real.campaigns.shards import journal
+from real.campaigns.shards.application import NAME
+from real.campaigns.shards.fleet import ShardedFleet, pid_of
 
 Results = dict[str, float]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from campaigns.shards.journal import Run, check, gaps
+from real.campaigns.shards.journal import Run, check, gaps
 
 FIRST = Run(pid=1, item=0, token=5, layout=16, started=1.0, held_until=2.0, ended=2.0)
 

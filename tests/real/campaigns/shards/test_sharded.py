@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from campaigns.shards import scenarios
-from campaigns.shards.fleet import ShardedFleet
-from elastic.loopback import FAST
+from real.campaigns.shards import scenarios
+from real.campaigns.shards.fleet import ShardedFleet
+from real.elastic.loopback import FAST
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 

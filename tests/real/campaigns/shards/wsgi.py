@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from wsgiref.simple_server import demo_app as application  # noqa: F401
 
-from campaigns.shards.application import Application
+from real.campaigns.shards.application import Application
 
 Application().start()

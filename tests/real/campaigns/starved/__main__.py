@@ -10,8 +10,8 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from campaigns.command import matches, table, table_row
-from campaigns.starved.campaign import HEAD, LOADS, MODES, run
+from real.campaigns.command import matches, table, table_row
+from real.campaigns.starved.campaign import HEAD, LOADS, MODES, run
 
 
 def main() -> None:

@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 import coord
 from coord._platform.clock import clock
-from processes.harness import Group
+from real.processes.harness import Group
 
 #: Seconds between the client's writes, if the last one is acknowledged by then.
 _EVERY = 0.02
 
 
 class Load(NamedTuple):
-    """What the leader's host does: see `campaigns.starved.host.Host.begin_load`."""
+    """What the leader's host does: see `real.campaigns.starved.host.Host.begin_load`."""
 
     threads: int
     call: float

@@ -6,7 +6,7 @@ import ctypes
 import threading
 
 import coord
-from processes.member import Served, main
+from real.processes.member import Served, main
 
 
 class Host(Served):

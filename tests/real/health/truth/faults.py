@@ -11,9 +11,9 @@ from typing import NamedTuple
 import pytest
 
 import coord
-from health.truth.groups import Elastic, Fixed, OnEtcd, OnPostgres, OnSmallPostgres, SmallQuota, WithSpare
-from health.truth.judge import HARMLESS, REPORTED, SILENT, UNCHECKED
-from health.truth.observations import CALLS, truth_of
+from real.health.truth.groups import Elastic, Fixed, OnEtcd, OnPostgres, OnSmallPostgres, SmallQuota, WithSpare
+from real.health.truth.judge import HARMLESS, REPORTED, SILENT, UNCHECKED
+from real.health.truth.observations import CALLS, truth_of
 from support.waiting import until
 
 

@@ -10,16 +10,16 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from campaigns.faults.network import Namespaces, namespaces_allowed
-from cli.harness import environment
-from health.hosts import SECRET, Processes, get
-from health.truth import machine
-from postgres.campaign_servers import SmallDiskPostgres
+from real.campaigns.faults.network import Namespaces, namespaces_allowed
+from real.cli.harness import environment
+from real.health.hosts import SECRET, Processes, get
+from real.health.truth import machine
+from real.postgres.campaign_servers import SmallDiskPostgres
+from real.transactions import databases
 from support.etcd_servers import Etcd
 from support.fork_server import ForkedProcess
 from support.ports import free_port
 from support.waiting import until
-from transactions import databases
 
 #: Otherwise `coord doctor` would object even without a fault.
 _DURABLE = {"fsync": "on"}

@@ -17,9 +17,9 @@ import time
 
 import pytest
 
-from health.truth.faults import FAULTS
-from health.truth.judge import FALSE, REPORTED, SILENT, approvals, judge
-from health.truth.observations import CALLS, WINDOW, observe, survives_without, truths
+from real.health.truth.faults import FAULTS
+from real.health.truth.judge import FALSE, REPORTED, SILENT, approvals, judge
+from real.health.truth.observations import CALLS, WINDOW, observe, survives_without, truths
 from support import releases
 from support.checkout import ROOT
 from support.slow import slow

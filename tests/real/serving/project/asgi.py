@@ -13,6 +13,6 @@ else:
 
     application = get_asgi_application()
 
-    from serving.project.jobs import here
+    from real.serving.project.jobs import here
 
     application = with_lifespan(application, here)

@@ -3,7 +3,7 @@
 from celery import Celery
 
 from coord.contrib.celery import serve
-from serving.notes import DATA
+from real.serving.notes import DATA
 
 app = Celery("jobs", broker=f"redis+socket://{DATA.with_name('redis')}")
 serve(app, "coord.contrib.django:here")
@@ -11,6 +11,6 @@ serve(app, "coord.contrib.django:here")
 
 @app.task(name="task")
 def task(waits):
-    from serving.application import task
+    from real.serving.application import task
 
     task(waits)

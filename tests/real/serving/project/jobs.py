@@ -6,8 +6,8 @@ from asgiref.sync import sync_to_async
 from django.contrib.sessions.models import Session
 from django.db import connections
 
-from serving.application import PLUGINS, here
-from serving.notes import note
+from real.serving.application import PLUGINS, here
+from real.serving.notes import note
 
 
 def query():

@@ -7,7 +7,7 @@ from django.core.management import execute_from_command_line
 if __name__ == "__main__":
     if not settings.PLUGINS:
         django.setup()
-        from serving.project.jobs import here
+        from real.serving.project.jobs import here
 
         here.start()
     execute_from_command_line()

@@ -2,14 +2,14 @@
 
 import os
 
-from serving.notes import DATA
+from real.serving.notes import DATA
 
 PLUGINS = os.environ.get("RULE") == "from_env"
 SECRET_KEY = "test"
 ALLOWED_HOSTS = ["localhost"]
-ROOT_URLCONF = "serving.project.urls"
-WSGI_APPLICATION = "serving.project.wsgi.application"
-INSTALLED_APPS = ["django.contrib.sessions", "serving.project", *["coord.contrib.django"] * PLUGINS]
+ROOT_URLCONF = "real.serving.project.urls"
+WSGI_APPLICATION = "real.serving.project.wsgi.application"
+INSTALLED_APPS = ["django.contrib.sessions", "real.serving.project", *["coord.contrib.django"] * PLUGINS]
 COORD = {"data_dir": DATA}
 DATABASES = {
     alias: {

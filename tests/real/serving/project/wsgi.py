@@ -21,6 +21,6 @@ else:
 
     application = get_wsgi_application()
 
-    from serving.project.jobs import here
+    from real.serving.project.jobs import here
 
     here.start()

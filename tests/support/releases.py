@@ -17,6 +17,18 @@ RELEASE_0_7 = "d8cd1074"
 RELEASE_0_8 = "f04581b5"
 #: The release before the changelog's first section, to which users must be able to roll back.
 PREVIOUS = RELEASE_0_8
+#: The newest protocol version of each release.
+RELEASES = {
+    "c4cdd0d": 1,
+    "ec146c5": 2,
+    "3cc4c0be": 4,
+    "9e52bd75": 5,
+    "c143d80a": 6,
+    "5d46b456": 6,
+    "d8cd1074": 6,
+    "19394dff": 6,
+    "f04581b5": 6,
+}
 
 
 def unpack(commit: str, parent: Path) -> Path:

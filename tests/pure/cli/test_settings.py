@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 from pathlib import Path
 
@@ -10,12 +9,10 @@ import pytest
 
 from coord._backends.member_config import split_seeds
 from coord._backends.settings import Settings
-from coord.cli.settings import add_arguments, settings_of
 from coord.errors import ConfigurationError
 from coord.options import Options
 from coord.peer_list import read as parse_peers
-
-needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
+from pure.cli.settings_files import needs_toml, read
 
 FILE = """
 name = "file"
@@ -31,12 +28,6 @@ a = "tcp://127.0.0.1:1"
 heartbeat = 0.1
 election_timeout = [0.5, 1.0]
 """
-
-
-def read(*flags: str, **environment: str) -> Settings:
-    parser = argparse.ArgumentParser()
-    add_arguments(parser)
-    return settings_of(parser.parse_args(flags), environment)
 
 
 def refusal(*flags: str, **environment: str) -> str:

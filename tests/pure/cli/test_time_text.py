@@ -18,7 +18,7 @@ from coord.cli.output import local_time, zoned_time
 from coord.cli.parser import actions_of
 from coord.cli.stopped import _ago
 from coord.errors import ConfigurationError
-from pure.cli.test_settings import needs_toml, read
+from pure.cli.settings_files import needs_toml, read
 
 DURATIONS = {
     0.0: ["0", "0s", "PT0S"],

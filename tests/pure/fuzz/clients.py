@@ -47,7 +47,7 @@ from coord.options import Options
 from pure.fuzz.chooser import Chooser
 from pure.golden.client_samples import FROM_CLIENT
 from pure.golden.samples import COMMANDS_IN_ORDER, COMMANDS_OF, ONE, SECOND, TRANSACTION
-from pure.wire.test_peer_codec import SAMPLES
+from pure.wire.samples import SAMPLES
 
 _STEPS_MAX = 40
 _GROUP = "orders"

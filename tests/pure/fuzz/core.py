@@ -17,7 +17,7 @@ from coord._consensus.wire import peer_codec
 from coord._consensus.wire.frame import BadFrame, Identity
 from coord._consensus.wire.version import NEWEST
 from pure.fuzz.chooser import Chooser
-from pure.raft.test_hostile import EVENTS, Forger, Target, befall, check
+from pure.raft.forger import EVENTS, Forger, Target, befall, check
 
 _GROUP = 77
 _ME = Identity("a", 1, _GROUP)

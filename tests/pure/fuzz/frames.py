@@ -22,7 +22,7 @@ from coord._consensus.wire import frame as frames
 from coord._consensus.wire.frame import BadFrame
 from pure.golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from pure.golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
-from pure.wire.test_peer_codec import SAMPLES, B, sent
+from pure.wire.samples import SAMPLES, B, sent
 
 MEMBER, CLIENT, HOME_TO_CLIENT, COMMAND, MEMBERS = range(5)
 #: In the first byte: leave it as it is.

@@ -9,8 +9,8 @@ import random
 from itertools import takewhile
 
 from pure.fuzz.chooser import Chooser
+from pure.machine.comparison import compare_entries
 from pure.machine.histories import Historian, newest_machine
-from pure.machine.test_reference import compare_entries
 
 #: Keeps an instrumented input well below the time limit of `bounds`.
 _ENTRIES_MAX = 70

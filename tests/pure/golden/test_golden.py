@@ -29,47 +29,17 @@ from coord.cli import snapshot as saved_snapshot
 from pure.golden import samples
 from pure.golden.client_samples import CLIENT_IDENTITY, FROM_CLIENT, FROM_HOME, HOME
 from pure.golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL, IDENTITY, PATH, VOTE
-from pure.wire.test_peer_codec import SAMPLES, A, B, sent, since
+from pure.golden.text_form import HERE, agrees, from_text, to_text
+from pure.wire.samples import SAMPLES, A, B, sent, since
 
-HERE = Path(__file__).parent
 #: Of the protocol.
 VERSIONS = range(OLDEST, NEWEST + 1)
-_LINE_BYTES = 32
 #: See tests/simulated/paxos/test_input.py.
 OF_PAXOS = {"acceptor_v1.txt", "paxos_v2.txt", "segment_v2.txt"}
 
 
-def agrees(name: str, now: str, rewrite: bool) -> str:
-    """What the golden file says, once it is clear that today's code writes the same."""
-    path = HERE / name
-    if rewrite:
-        path.write_text(now, encoding="utf-8")
-    golden = path.read_text(encoding="utf-8")
-    assert now == golden, f"{name}: what is written today is not what was written before"
-    return golden
-
-
 def lines(golden: str) -> dict[str, str]:
     return dict(line.split(": ", 1) for line in golden.splitlines())
-
-
-def to_text(name: str, data: bytes) -> str:
-    """A file's name, then its bytes in lines; a line for as many zero bytes as follow each other."""
-    text, zeros = [name], 0
-    for start in range(0, len(data), _LINE_BYTES):
-        piece = data[start : start + _LINE_BYTES]
-        if any(piece):
-            text += [f"zero * {zeros}"] * (zeros > 0) + [piece.hex()]
-            zeros = 0
-        else:
-            zeros += len(piece)
-    return "\n".join([*text, *[f"zero * {zeros}"] * (zeros > 0)]) + "\n"
-
-
-def from_text(golden: str) -> tuple[str, bytes]:
-    name, *rows = golden.splitlines()
-    pieces = [bytes(int(row[7:])) if row.startswith("zero * ") else bytes.fromhex(row) for row in rows]
-    return name, b"".join(pieces)
 
 
 @pytest.mark.parametrize("version", VERSIONS)

@@ -15,10 +15,8 @@ from coord._consensus.machine.values import pack
 from coord._consensus.wire.version import features
 from coord._member.epoch import CLOCK_SKEW, gate_command
 from coord._platform import logs
-from pure.machine.test_lock_commands import EPOCH, A, B, C, Locks
+from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, C, Locks
 
-#: The start of epoch 1,000,000 as Unix time.
-MINUTE = 1_735_689_600 + 60 * 1_000_000
 #: The TTL of the sessions that `Locks` opens, which belong to members.
 TTL = 10
 CLIENT = 77

@@ -12,7 +12,7 @@ from coord._consensus.machine import command_checks, commands, replies
 from coord._consensus.machine.state_snapshot import DamagedState, read_state
 from coord._consensus.security.permissions import parse_permissions
 from coord.options import Options
-from pure.machine.test_transactions import HOLD, ID, apply, machine_after, spoiled
+from pure.machine.applying import HOLD, ID, apply, machine_after, spoiled
 
 RENEW, WAIT = commands.renew_hold(7, 2, 0, "job", 1, 10), commands.acquire(7, 3, 0, "job", ttl=5, delay=3)
 each = pytest.mark.parametrize("payload", [RENEW, WAIT], ids=commands.kind_of)

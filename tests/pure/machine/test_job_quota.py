@@ -11,7 +11,7 @@ from coord._consensus.machine import commands, replies
 from coord._consensus.machine.job_usage import JOB_KEYS
 from coord._consensus.machine.limits import RECORD_OVERHEAD_BYTES, Limits
 from coord._consensus.machine.state_machine import Machine
-from pure.machine.test_transactions import apply, machine_after
+from pure.machine.applying import apply, machine_after
 
 VALUE = bytes(100)
 #: Each gives jobs room for about 400 keys.

@@ -14,7 +14,7 @@ from coord._consensus.machine.state_snapshot import nothing, read_state
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 from coord._features.calls.config_writes import outcome
 from coord.errors import CoordError, QuotaExceeded
-from pure.machine.test_transactions import ID, apply, machine_after, spoiled
+from pure.machine.applying import ID, apply, machine_after, spoiled
 
 PUT = commands.put(7, 2, 0, "p/k", b"v")
 RENEW, DELETE = commands.renew_key(7, 9, 0, "p/k", 5), commands.delete_prefix(7, 9, 0, "p/")

@@ -17,7 +17,7 @@ from coord._consensus.machine import commands, lock_table, replies
 from coord._consensus.machine.limits import Limits
 from coord._consensus.machine.lock_table import HoldRecord, LockEvent, LockRecord, LockTable, Waiting
 from coord._consensus.machine.state_machine import Machine
-from pure.machine.test_lock_commands import A, B, C, Locks
+from pure.machine.lock_scenarios import A, B, C, Locks
 from support.sample_sizes import seeds
 
 STEPS = 300

@@ -13,7 +13,7 @@ from coord._consensus.machine.outcomes import RETENTION, CommitHistory
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import MAGIC, DamagedState, read_state
 from coord._consensus.security.permissions import parse_permissions
-from pure.machine.test_transactions import spoiled
+from pure.machine.applying import spoiled
 
 HOUR = RETENTION // 24
 

@@ -10,7 +10,7 @@ from coord._consensus.machine.quotas import FREEING_VERSION
 from coord._consensus.machine.sessions import ending_key
 from coord._consensus.machine.state_snapshot import read_state
 from coord._consensus.machine.values import encode_value
-from pure.machine.test_transactions import apply, machine_after
+from pure.machine.applying import apply, machine_after
 
 TRUE = encode_value(True)
 each_limit = pytest.mark.parametrize("limits", [Limits(keys=1), Limits(state_bytes=300)], ids=["keys", "state_bytes"])

@@ -11,8 +11,7 @@ from coord._consensus.machine.cluster_clock import NANOSECONDS
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.state_machine import Machine
 from coord._member.epoch import CLOCK_SKEW, epoch_at, gate_command, restore_command, start_command, token_at
-from pure.machine.test_gate import MINUTE
-from pure.machine.test_lock_commands import EPOCH, A, B, Locks
+from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, Locks
 
 OLD = 5
 NEW = 6

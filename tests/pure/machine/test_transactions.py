@@ -9,14 +9,12 @@ import pytest
 
 from coord import QuotaExceeded
 from coord._consensus.machine import command_checks, commands, replies
-from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import MAGIC, DamagedState, read_state
 from coord._consensus.machine.transaction_table import TransactionTable
 from coord._consensus.security.permissions import DEFAULT_PERMISSIONS, parse_permissions
 from coord._features.calls.config_writes import outcome
+from pure.machine.applying import HOLD, ID, apply, machine_after, spoiled
 
-ID = "00000000000000ab-2-1"
-HOLD = commands.compare_hold("job", 7, 1, (1 << 39) + 3)
 COMMANDS = [
     commands.commit(
         7, 2, 0, [HOLD, commands.compare_empty("e")], [commands.put_operation("k", b"v")], ID, ["p@1"], "m@1"
@@ -24,30 +22,6 @@ COMMANDS = [
     commands.acknowledge(7, 3, 0, [(ID, "other@1")], 2, 5, [1]),
     commands.resolve(7, 4, 0, ID, "m@1", True),
 ]
-STRANGE = [None, -1, True, 1.5, "", "x", b"x", (), ((),), ("x",), (("x", 0, False),), 1 << 63]
-
-
-def apply(machine, payload):
-    return (machine.apply(machine.applied_index + 1, 1, 0, payload) or [None])[-1]
-
-
-def machine_after(*payloads, version=2):
-    machine = Machine()
-    machine.protocol = version
-    for payload in (
-        commands.set_epoch(1),
-        commands.open_session(7, "a", 1, 1),
-        commands.acquire(7, 1, 0, "job"),
-        *payloads,
-    ):
-        apply(machine, payload)
-    return machine
-
-
-def spoiled(row):
-    for place, field in enumerate(row):
-        for other in [*STRANGE, *(spoiled(field) if type(field) is tuple else ())]:
-            yield (*row[:place], other, *row[place + 1 :])
 
 
 @pytest.mark.parametrize("payload", COMMANDS, ids=commands.kind_of)

@@ -28,7 +28,7 @@ from coord._consensus.raft.messages import (
 from coord._consensus.wire import frame as frames
 from coord._consensus.wire import peer_codec
 from coord._consensus.wire.peer_messages import AnyMessage, Keepalive, KeepaliveResponse
-from pure.wire.test_peer_codec import summed_again
+from pure.wire.samples import summed_again
 
 LAST = frames.NUMBER_LIMIT - 1
 number = st.sampled_from([0, 1, 255, 256, (1 << 32) - 1, 1 << 32, LAST - 1, LAST])

@@ -18,7 +18,7 @@ from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from pure.properties.frames import EXTREMES, damaged, noop_batch
 from pure.storage.builders import open_storage
-from pure.wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
+from pure.wire.samples import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 from support.disk_faults import content_hash
 
 ADDRESSES = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}

@@ -19,7 +19,7 @@ from coord._consensus.wire.peer_codec import PeerEnvelope, decode, encode
 from coord._consensus.wire.peer_messages import Introduction
 from coord._consensus.wire.version import NEWEST
 from pure.properties.frames import EXTREMES, damaged, forged, name, unsigned
-from pure.wire.test_peer_codec import FOUNDING, MESSAGES, SAMPLES, A, B, sent
+from pure.wire.samples import FOUNDING, MESSAGES, SAMPLES, A, B, sent
 
 PROPERTIES = settings.get_profile("properties")
 slot = st.sampled_from([0, 1, (1 << 32) - 1])

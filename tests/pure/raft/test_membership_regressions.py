@@ -27,7 +27,7 @@ from coord.errors import CoordError
 from coord.testing.hardware import StartArguments, address_of
 from coord.testing.process import SimProcess
 from coord.testing.simulation import Simulation
-from pure.raft.test_membership_changes import ask, group, start_joiner, voters
+from pure.raft.changing_groups import ask, group, start_joiner, voters
 from support.raft_cluster import Cluster, Member, incarnation_of, membership_batch
 
 PINNED = Membership(

@@ -8,7 +8,7 @@ import pytest
 from coord._client.remote.caches import Caches
 from coord._consensus.wire.client_messages import DENIED, OK, QueryRequest, QueryResponse, WatchRequest, WatchUpdate
 from coord.errors import ClosedError
-from pure.remote.test_engine import Harness
+from pure.remote.scripted_member import Harness
 from support.interruptions import at_line
 
 

@@ -27,7 +27,7 @@ from coord._consensus.wire.client_messages import (
     Submit,
 )
 from coord._consensus.wire.frame import HEADER_BYTES
-from pure.remote.test_engine import A, Harness, command, member
+from pure.remote.scripted_member import A, Harness, command, member
 
 DONE = (replies.OK, 9, 1)
 

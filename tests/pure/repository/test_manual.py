@@ -14,7 +14,7 @@ from coord._backends.control import protocol, state_export
 from coord._consensus.machine import state_snapshot
 from coord._consensus.storage import acceptor, directory, records, snapshots
 from coord._consensus.wire import version
-from pure.repository.test_layout import SOURCES, imports, within
+from pure.repository.sources import SOURCES, imports, within
 from support.checkout import ROOT
 from support.pages import DOCS, PAGES, functions, read
 

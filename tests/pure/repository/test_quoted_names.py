@@ -9,7 +9,7 @@ from functools import cache
 from itertools import pairwise
 
 import coord
-from pure.repository.test_layout import EXAMPLES, SOURCES, TESTS, nodes, relative, text, trees  # noqa: F401
+from pure.repository.sources import EXAMPLES, SOURCES, TESTS, nodes, relative, text, trees  # noqa: F401
 from support.checkout import ROOT
 from support.pages import PAGES, blocks
 

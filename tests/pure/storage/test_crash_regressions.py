@@ -9,7 +9,7 @@ import pytest
 from coord._consensus.raft.messages import HardState, Persist
 from coord.testing.memory_disk import MemoryDisk
 from pure.storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
-from pure.storage.test_log import power_cut, segments, used
+from pure.storage.log_files import power_cut, segments, used
 from support.disk_faults import crash_subsets
 
 

@@ -14,7 +14,6 @@ from coord._consensus.raft.batch import MEMBERSHIP, encode_entry, make_batch
 from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.disk import DiskStorage
-from coord._consensus.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.errors import StorageError
 from coord.testing.memory_disk import MemoryDisk
 from pure.storage.builders import (
@@ -28,34 +27,10 @@ from pure.storage.builders import (
     take_snapshot,
     voted,
 )
+from pure.storage.log_files import last_segment, power_cut, record_offsets, segments, used
 from simulated.storage.crash_runner import ModelState
 from support.disk_faults import crash_states
 from support.storage_state import reserve_held, segment_count
-
-
-def segments(disk: MemoryDisk) -> list[str]:
-    return [name for name in disk.names(PATH) if name.startswith("wal-") and "." not in name]
-
-
-def last_segment(disk: MemoryDisk) -> str:
-    return f"{PATH}/{segments(disk)[-1]}"
-
-
-def record_offsets(disk: MemoryDisk, path: str) -> list[int]:
-    """Where each record of a segment starts, and where the last one ends."""
-    data = disk.read(path, 0, disk.size(path))
-    seed = read_segment_header(data).seed
-    offsets = [SEGMENT_HEADER_BYTES]
-    while True:
-        try:
-            offsets.append(read_record(data, offsets[-1], seed, None).end)
-        except ValueError:
-            return offsets
-
-
-def power_cut(disk: MemoryDisk) -> MemoryDisk:
-    """Everything not synced is lost."""
-    return next(crash_states(disk))
 
 
 def recovered_after_cut(disk: MemoryDisk) -> tuple[MemoryDisk, DiskStorage, Recovered]:
@@ -449,10 +424,6 @@ def test_the_reserve_lets_a_snapshot_through_and_compaction_takes_it_back() -> N
     storage.compact(20)
     assert reserve_held(storage)
     assert storage.failure is None
-
-
-def used(disk: MemoryDisk) -> int:
-    return sum(disk.size(f"{PATH}/{name}") for name in disk.names(PATH))
 
 
 def test_a_start_that_cannot_read_raises_and_changes_nothing() -> None:

@@ -31,7 +31,7 @@ from pure.storage.builders import (
     take_snapshot,
     voted,
 )
-from pure.storage.test_log import last_segment, power_cut, record_offsets, segments
+from pure.storage.log_files import last_segment, power_cut, record_offsets, segments
 from simulated.storage.crash_runner import killed_and_recovered
 from support.disk_faults import crash_states
 

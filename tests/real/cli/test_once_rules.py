@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -19,24 +17,9 @@ from coord._features.config_map import Transaction
 from coord._member.replica import member_of
 from coord.cli import once as once_commands
 from real.cli.harness import parsed, run
+from real.cli.once_calls import by_command, check_agreement
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
-
-#: `call(name, key, backfill, fails)` calls a job, and returns whether the job ran.
-Call = Callable[[str, str, bool, bool], bool]
-
-#: Calls as (key, backfill, fails), and whether each runs the job.
-CALLS = [
-    (("2026-12", False, False), True),
-    (("2026-11", False, False), True),
-    (("2026-12", False, False), False),
-    (("2026-10", True, False), True),
-    (("2026-10", True, False), False),
-    (("2026-09", True, True), True),
-    (("2026-09", True, False), False),
-    (("2027-01", False, True), True),
-    (("2026-12", False, False), False),
-]
 
 
 @pytest.fixture(scope="module")
@@ -58,49 +41,6 @@ def at(request: pytest.FixtureRequest, node: coord.Node, shared_workdir: Path, a
             request.getfixturevalue("monkeypatch").delitem(operations.OPERATIONS, operation)
     node.config.delete_prefix("coord/once")
     return ("--endpoints", address) if request.param == "endpoints" else ("-d", str(shared_workdir / "d"))
-
-
-def by_library(node: coord.Coordinator) -> Call:
-    def call(name: str, key: str, backfill: bool, fails: bool) -> bool:
-        job = node.once(name, key=key)(lambda: 1 / (not fails))
-        with suppress(ZeroDivisionError):
-            return job(key=key if backfill else None) is not None
-        return True
-
-    return call
-
-
-def by_command(at: tuple[str, ...], marker: Path) -> Call:
-    def call(name: str, key: str, backfill: bool, fails: bool) -> bool:
-        marker.unlink(missing_ok=True)
-        flags, script = ["--backfill"] * backfill, f"touch {marker}; exit {fails:d}"
-        done = run("once", "run", *flags, name, key, *at, "--", "sh", "-c", script)
-        assert (done.returncode, done.stderr) == (int(fails), "")
-        return marker.exists()
-
-    return call
-
-
-def stored(node: coord.Coordinator, name: str) -> dict[str, Any]:
-    """Return each key of a job with its value and whether it expires, without what differs between two runs."""
-    node.config.get("any", linearizable=True)
-    found = {}
-    for path, value in node.config.items("coord/once"):
-        if f"/{name}" in path:
-            essence = (value["state"], value["tries"], sorted(value)) if isinstance(value, dict) else value
-            found[path.replace(f"/{name}", "/")] = essence, node.config.entry(path).expires is not None
-    return found
-
-
-def check_agreement(node: coord.Coordinator, command: Call) -> None:
-    """Make the same calls through the library, through the command, and through both in alternation."""
-    library = by_library(node)
-    for number, (arguments, runs) in enumerate(CALLS):
-        assert library("library", *arguments) is runs, arguments
-        assert command("command", *arguments) is runs, arguments
-        assert (library if number % 2 else command)("mixed", *arguments) is runs, arguments
-        assert stored(node, "command") == stored(node, "mixed") == stored(node, "library"), arguments
-    assert node.config.entry("coord/once/command/2026-12").expires is None
 
 
 def test_the_command_and_the_library_write_the_same_records(

@@ -8,20 +8,10 @@ import pytest
 import coord
 from coord._consensus.security.keys import generate
 from coord._records.job_summary import record_path
-from coord._records.timetable import Timetable, period_key
+from coord._records.timetable import period_key
 from real.cli.harness import output, parsed, run
+from real.cli.once_calls import DECADE, RARE, declare
 from support.ports import free_addresses
-from support.waiting import until
-
-#: Not due during a test.
-RARE, DECADE = "0 2 29 2 *", 3650 * 86_400
-
-
-def declare(node, name, when, tz="UTC"):
-    """Return the job once its timetable is stored, and what the command must show for it."""
-    job, timetable = node.schedule(name, when, tz=tz)(lambda: None), Timetable(when, tz)
-    until(lambda: timetable.path(name) in node.config, "the timetable is stored")
-    return job, {"when": when, "tz": tz, "next": timetable.after(time.time()), "overdue": 0}
 
 
 def test_schedules_are_listed_by_a_running_and_a_stopped_member(workdir):

@@ -16,9 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from coord._backends.control.client import control_address
 from coord._backends.control.errors import FAILED, NO_QUORUM, USAGE
-from coord._backends.control.protocol import send_frame
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.raft.membership import membership_of
 from coord._consensus.raft.messages import HardState, Persist, SnapshotMeta
@@ -44,7 +42,7 @@ from real.cli.harness import (
     parsed,
     run,
 )
-from real.cli.holding import HoldClient
+from real.cli.recovered_groups import token_of, wait_for_leader
 from simulated.storage.crash_workload import CHANGING
 from support.disk_faults import content_hash, crash_subsets
 from support.pages import blocks, read, run_shell
@@ -217,20 +215,6 @@ def test_a_copy_has_an_identity_only_when_it_is_complete() -> None:
 
 
 # With real members.
-
-
-def token_of(lock: str, *at: str) -> int:
-    """Take and release a lock, as `coord lock run` does."""
-    with HoldClient(control_address(None, at[1]), name=lock) as hold_client:
-        _, (_, token, _) = hold_client.expect("held")
-        send_frame(hold_client.socket, ["release"])
-        hold_client.expect("done")
-    return int(token)
-
-
-def wait_for_leader(*at: str) -> str:
-    until(lambda: run("leader", *at).returncode == 0, "a leader")
-    return output("leader", *at).strip()
 
 
 class Load:

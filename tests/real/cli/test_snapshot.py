@@ -23,7 +23,6 @@ from coord._consensus.machine import command_checks, commands
 from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.machine.state_snapshot import read_state
-from coord._consensus.raft.membership import membership_of
 from coord._consensus.storage.offline import open_stopped
 from coord._member.epoch import initial_epoch
 from coord.cli import snapshot
@@ -31,34 +30,10 @@ from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
 from coord.cli.snapshot import read_file, write_file
 from coord.node import Node
 from real.cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
-from real.cli.test_recover import token_of, wait_for_leader
+from real.cli.recovered_groups import PEERS, Old, saved_file, token_of, wait_for_leader
 from support.waiting import until
 
-PEERS = {"a": "ipc:///tmp/a", "b": "ipc:///tmp/b", "c": "ipc:///tmp/c"}
-
 # What a new group takes over of an old one.
-
-
-class Old:
-    """A machine with two sessions: A holds `job`, has a key that ends with it and one that does not; B waits."""
-
-    A, B = 11, 7
-
-    def __init__(self, *, delay: int = 5) -> None:
-        self.machine = Machine()
-        self._index = 0
-        self.do(commands.set_epoch(40))
-        self.do(commands.open_session(self.A, "a", 1, 1000))
-        self.do(commands.open_session(self.B, "b", 1, 1000))
-        self.do(commands.put(self.A, 1, 0, "mine", b"\xc0", ephemeral=True))
-        self.do(commands.put(self.A, 2, 0, "ours", b"\xc3"))
-        for session in (self.A, self.B):
-            self.do(commands.acquire(session, 3, 0, "job", delay=delay, wait=True))
-        self.token = self.machine.locks.copy().holds[0].token
-
-    def do(self, command: bytes) -> Any:
-        self._index += 1
-        return self.machine.apply(self._index, 1, 1000 * self._index, command)
 
 
 def test_a_restore_ends_all_sessions_and_holds() -> None:
@@ -136,13 +111,6 @@ def test_a_restore_fails_if_no_higher_token_is_left() -> None:
 
 
 # Files.
-
-
-def saved_file(path: Path) -> BackupMetadata:
-    old = Old()
-    cut = old.machine.capture()
-    blank = BackupMetadata("g", "0" * 32, "a", cut.index, 1, cut.time, membership_of(PEERS), 2, 0, b"", cut.state_hash)
-    return write_file(str(path), blank, cut.chunks())
 
 
 def test_inspect_describes_the_backup(tmp_path: Path) -> None:

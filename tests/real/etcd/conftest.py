@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 import coord
+from support.etcd_fixtures import shared_etcd  # noqa: F401
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT
@@ -21,20 +22,13 @@ def etcd():
         yield etcd
 
 
-@pytest.fixture(scope="module")
-def shared_etcd():
-    # With room for the largest transaction of the API; tests of limits have an etcd as it comes.
-    with Etcd(1, "--unsafe-no-fsync", "--max-txn-ops=257") as etcd:
-        yield etcd
-
-
 @pytest.fixture
 def group():
     return f"group-{next(_groups)}"
 
 
 @pytest.fixture
-def connect(shared_etcd, group):
+def connect(shared_etcd, group):  # noqa: F811
     with ExitStack() as stack:
         yield lambda name, options=STEADY: stack.enter_context(
             coord.connect(shared_etcd.address, group=group, name=name, options=options, timeout=MAX_WAIT)

@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord._backends.etcd import kv
 from coord._backends.etcd.layout import Layout
-from real.frameworks.test_greenlets import available
+from real.frameworks.green_libraries import available
 from simulated.api.holds import take
 from support.etcd_servers import soon
 from support.node_group import QUICK

@@ -2,14 +2,4 @@
 
 from __future__ import annotations
 
-import tempfile
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
-
-
-@pytest.fixture
-def directory() -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="coord") as path:
-        yield Path(path)
+from real.frameworks.fixtures import directory  # noqa: F401

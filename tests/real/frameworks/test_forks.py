@@ -14,8 +14,8 @@ import pytest
 
 import coord
 from real.frameworks.server import Server
+from real.opening.fork_rounds import ROUNDS
 from real.opening.forking import CASES, Found, expected, place
-from real.opening.test_fork import ROUNDS
 from support.waiting import until
 
 #: Returns the results of `ROUNDS` workers.

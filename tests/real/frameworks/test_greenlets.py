@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
+from real.frameworks.green_libraries import available
 from real.frameworks.server import Server, run
 from support.waiting import until
-
-
-def available(library: str) -> None:
-    """Skip the test if `library` is not installed. Importing it would cause a warning at each fork in later tests."""
-    if find_spec(library) is None:
-        pytest.skip(f"{library} is not installed")
 
 
 def test_gevent(directory: Path) -> None:

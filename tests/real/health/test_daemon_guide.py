@@ -12,6 +12,7 @@ import pytest
 
 import coord
 from real.cli.harness import parsed, run
+from real.health.daemon_programs import PAGE, PROGRAM, PROGRAMS
 from real.health.hosts import SECRET, Processes, get
 from support.node_group import STEADY
 from support.pages import blocks, read
@@ -19,13 +20,6 @@ from support.ports import free_port
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
-PAGE = read("daemon")
-PROGRAM, HANDLER, ASYNC_PROGRAM = blocks(PAGE)
-PROGRAMS = {
-    "plain": PROGRAM,
-    "handler": PROGRAM.replace("election.run(", f"{HANDLER}\nelection.run("),
-    "asyncio": ASYNC_PROGRAM,
-}
 (UNIT,) = blocks(PAGE, "ini")
 (BALANCER,) = blocks(PAGE, "text")
 VARIABLES, TRANSFER = blocks(PAGE, "sh")

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.inputs.conftest import Nodes
 from real.processes.harness import Group, MemberProcess
+from support.node_fixtures import Nodes
 from support.ports import free_addresses
 from support.safety import check_states
 from support.waiting import MAX_WAIT, until

@@ -16,7 +16,7 @@ from coord._consensus.wire import frame as frames
 from coord._consensus.wire import peer_codec
 from coord._consensus.wire.version import NEWEST
 from coord.transports.address import parse_peer
-from real.inputs.conftest import Nodes
+from support.node_fixtures import Nodes
 from support.node_group import campaign_now
 from support.waiting import MAX_WAIT, until
 

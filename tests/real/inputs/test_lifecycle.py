@@ -18,7 +18,7 @@ import pytest
 
 import coord
 from coord._platform import threads
-from real.inputs.conftest import Nodes
+from support.node_fixtures import Nodes
 from support.waiting import MAX_WAIT, until
 
 USES: dict[str, Callable[[coord.Node], Any]] = {

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from real.inputs.conftest import Nodes
+from support.node_fixtures import Nodes
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT
 

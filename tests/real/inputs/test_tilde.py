@@ -12,7 +12,7 @@ import pytest
 
 import coord
 from real.cli.harness import output
-from real.inputs.conftest import Nodes
+from support.node_fixtures import Nodes
 from support.waiting import MAX_WAIT
 
 MEMBERS = {"Node": coord.Node, "process": partial(coord.Node, mode="process"), "open": coord.open}

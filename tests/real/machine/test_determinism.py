@@ -21,10 +21,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import coord
-from pure.machine.test_reference import digest_of_runs
+from pure.machine.comparison import digest_of_runs
 from pure.properties import replay
+from pure.properties.history_strategies import histories
 from pure.properties.replay import Entries, account, encode
-from pure.properties.test_machine import histories
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
@@ -158,7 +158,7 @@ def test_pitfall_52_any_history_is_the_same_in_another_python(
 
 @pytest.mark.parametrize("hash_seed", [pytest.param("0", marks=pytest.mark.slow), "1"])
 def test_pitfall_52_nothing_depends_on_the_hash_seed(hash_seed: str) -> None:
-    script = "from pure.machine.test_reference import digest_of_runs as d; print(d())"
+    script = "from pure.machine.comparison import digest_of_runs as d; print(d())"
     found = subprocess.run(
         [sys.executable, "-c", script],
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": search_path(*filter(None, sys.path))},

@@ -7,13 +7,12 @@ from typing import Any
 
 import pytest
 
-from real.node.conftest import directory, make_group, three  # noqa: F401  # fixtures
 from support.node_group import Group
 from support.raw_client import RawClient
 
 
 @pytest.fixture
-def make_client(three: Group) -> Iterator[Callable[..., RawClient]]:  # noqa: F811
+def make_client(three: Group) -> Iterator[Callable[..., RawClient]]:
     """Makes raw clients that can reach all members of the group `three`."""
     made: list[RawClient] = []
 

@@ -12,28 +12,15 @@ import pytest
 import coord
 from coord._client.counters import Counters
 from coord.cli.main import main
-from coord.metrics.dashboard import ROWS, render
 from coord.metrics.families import FAMILIES, client_sample
+from real.monitoring.dashboard_queries import DASHBOARD, QUERIES, interpolate
 from real.monitoring.prometheus import PROGRAM, Prometheus, ScrapedGroup
 from real.monitoring.series import HEALTHY, needs_promtool, of, promtool, returns, rising, scraped, steady, step
 from support.ports import free_addresses
 from support.waiting import until
 
-DASHBOARD = json.loads(render())
 ITEMS = [item for outer in DASHBOARD["panels"] for item in (outer, *outer.get("panels", ()))]
 PANELS = [panel for panel in ITEMS if panel["type"] != "row"]
-QUERIES = {
-    (panel.title, query.legend): query.expression for row in ROWS.values() for panel in row for query in panel.queries
-}
-
-
-def interpolate(expression, window="30m", **selected):
-    """Return `expression` as Grafana sends it. `selected` has a list of values for each variable that is not All."""
-    for variable in DASHBOARD["templating"]["list"][1:]:
-        values = [re.sub(r"[\\^$*+?.()|[\]{}/]", r"\\\g<0>", value) for value in selected.get(variable["name"], [])]
-        pattern = f"({'|'.join(values)})" if values else variable["allValue"]
-        expression = expression.replace(f"${{{variable['name']}:regex}}", pattern)
-    return re.sub(r"\$__(range|interval|rate_interval)", window, expression)
 
 
 def check(directory, series, expected):

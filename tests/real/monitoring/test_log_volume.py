@@ -14,7 +14,7 @@ from coord._client.outage import Outage
 from coord._features.calls import outage_monitor
 from coord._platform import logs
 from coord._process.coordinators import serving
-from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.fixtures import directory  # noqa: F401
 from real.frameworks.server import run
 from support.pages import without_load_warnings
 from support.ports import free_port

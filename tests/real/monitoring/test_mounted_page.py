@@ -30,9 +30,9 @@ from coord.contrib import dashboard
 from coord.health import Health
 from real.monitoring.browser import HOSTILE, Page, browser, chromium, run_job, serving, serving_asgi, store_schedule  # noqa: F401
 from real.mounting.viewer import patient_actions  # noqa: F401
-from real.transactions.conftest import postgres, postgres_template  # noqa: F401
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
+from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 PREFIX = "/admin/coord"

@@ -21,7 +21,7 @@ from prometheus_client import CollectorRegistry, Gauge
 import coord
 from coord import health
 from coord.metrics import http
-from real.opening.conftest import SMALL, Opener, directory, opened
+from real.opening.fixtures import SMALL, Opener, directory, opened
 from support.node_group import Group
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until

@@ -11,8 +11,8 @@ from prometheus_client import CollectorRegistry, Gauge, start_http_server
 import coord
 from coord.cli.main import main
 from coord.metrics.alerts import render
+from real.monitoring.dashboard_queries import QUERIES, interpolate
 from real.monitoring.prometheus import PROGRAM, Prometheus
-from real.monitoring.test_dashboard import QUERIES, interpolate
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -17,7 +17,7 @@ import coord
 import coord.aio
 import coord.contrib.flask
 from coord.contrib import dashboard
-from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.fixtures import directory  # noqa: F401
 from real.frameworks.server import Server, run
 from real.mounting.viewer import Viewer, over_socket, patient_actions  # noqa: F401
 from support.checkout import ROOT

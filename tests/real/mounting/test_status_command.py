@@ -13,12 +13,11 @@ import coord
 from coord._backends.control import operations
 from coord._consensus.machine.gate import Gate
 from real.cli.harness import output, parsed
-from real.etcd.conftest import shared_etcd  # noqa: F401
-from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.fixtures import directory  # noqa: F401
 from real.mounting.viewer import Viewer, declare_failing_once, patient_actions  # noqa: F401
-from real.postgres.conftest import url  # noqa: F401
-from real.transactions.conftest import postgres, postgres_template  # noqa: F401
+from support.etcd_fixtures import shared_etcd  # noqa: F401
 from support.node_group import STEADY
+from support.postgres_fixtures import postgres, postgres_template, url  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 

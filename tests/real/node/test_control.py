@@ -23,7 +23,7 @@ from coord._platform import logs
 from coord._platform.clock import clock
 from real.cli.harness import error_line, output
 from real.cli.holding import HoldClient
-from real.node.test_lifecycle import coord_threads, needs_proc, open_files, run
+from support.process_resources import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.

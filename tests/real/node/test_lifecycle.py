@@ -19,25 +19,8 @@ from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.threads import Waiter
 from support.node_group import QUICK, STEADY, Group, converged
+from support.process_resources import coord_threads, needs_proc, open_files, run
 from support.waiting import MAX_WAIT, until
-
-
-def open_files() -> int:
-    return len(os.listdir("/proc/self/fd"))
-
-
-def coord_threads() -> list[str]:
-    return [thread.name for thread in threading.enumerate() if thread.name.startswith("coord")]
-
-
-def run(script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
-    return subprocess.run(
-        [sys.executable, "-c", script, *arguments], capture_output=True, text=True, timeout=60, env=environment
-    )
-
-
-needs_proc = pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
 
 IMPORT = """
 import os, threading

@@ -12,7 +12,7 @@ import pytest
 import coord
 from coord.transports import socket_paths
 from real.cli.harness import output
-from real.opening.conftest import SMALL, Opener
+from real.opening.fixtures import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 

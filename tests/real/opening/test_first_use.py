@@ -15,7 +15,7 @@ import coord.aio
 from coord._backends.shared import SharedBackend
 from coord._client.loop import Loop
 from coord._features.calls import caller
-from real.opening.conftest import SMALL
+from real.opening.fixtures import SMALL
 from support.public_parameters import parameters
 from support.waiting import MAX_WAIT, until
 

@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from real.opening.fork_rounds import ROUNDS
 from real.opening.forking import WAYS, expected
 from support.checkout import search_path
 
-#: More forks find rarer races.
-ROUNDS = int(os.environ.get("COORD_FORKS", "3"))
 #: The start methods whose children inherit the parent's coordinators.
 FORKING = ("os.fork", "fork")
 

@@ -21,38 +21,13 @@ from coord._features.coordinator import backend_of
 from coord.environment import command_variables
 from coord.testing import in_memory
 from real.cli.harness import STEADY, Process, environment, error_line, output, run
-from real.transactions.conftest import postgres, postgres_template  # noqa: F401
+from real.opening.fixtures import SECRET, start_member
 from support.checkout import ROOT, TESTS
 from support.etcd_servers import Etcd
 from support.node_group import QUICK
 from support.ports import free_addresses, free_port
-from support.slow import slow
+from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.waiting import LONG_WAIT, MAX_WAIT
-
-SECRET = "17" * 32
-
-
-def start_member(address):
-    return coord.Node("a", bind=address, group="orders", keys=coord.Keys(SECRET), registry=None)
-
-
-@pytest.fixture(params=["open", "client", *slow("etcd")])
-def deployment(request):
-    """The variables of a deployment, whose servers are running."""
-    if request.param == "open":
-        yield {"COORD_DATA_DIR": "shared"}
-    elif request.param == "client":
-        with start_member(address := next(free_addresses())):
-            yield {"COORD_ENDPOINTS": address, "COORD_GROUP": "orders", "COORD_SECRET": SECRET}
-    elif request.param == "postgres":
-        yield {"COORD_ENDPOINTS": f"postgresql://app@127.0.0.1:{request.getfixturevalue('postgres').port}/one"}
-    else:
-        with Etcd(1, "--unsafe-no-fsync", "--bcrypt-cost=4") as etcd:
-            etcd.call("auth/user/add", name="root", password="hunter2")
-            etcd.call("auth/role/add", name="root")
-            etcd.call("auth/user/grant", user="root", role="root")
-            etcd.call("auth/enable")
-            yield {"COORD_ENDPOINTS": etcd.address.replace("://", "://root:hunter2@")}
 
 
 @pytest.fixture

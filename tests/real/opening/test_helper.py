@@ -26,8 +26,9 @@ from coord._consensus.security.keys import Keys
 from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
 from real.cli.harness import Process
-from real.opening.conftest import Opener
+from real.opening.fixtures import Opener
 from real.opening.harness import SMALL, ManyProcesses
+from real.opening.helper_processes import gone
 from support.waiting import MAX_WAIT, until
 
 
@@ -36,14 +37,6 @@ def helper_of(one: coord.Client) -> int:
     member = one._backend._host.member
     assert isinstance(member, Helper) and member._process is not None
     return member._process.pid
-
-
-def gone(pid: int) -> bool:
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0] == b"Z"
-    except FileNotFoundError:
-        return True
 
 
 def test_the_helper_serves_and_exits_with_its_handle(opened: Opener) -> None:

@@ -13,7 +13,7 @@ from textwrap import dedent
 import pytest
 
 import coord
-from real.opening.test_helper import gone
+from real.opening.helper_processes import gone
 from support.fork_server import run_forked
 from support.ports import free_port
 from support.waiting import until

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.opening.conftest import SMALL, Opener
+from real.opening.fixtures import SMALL, Opener
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -27,7 +27,7 @@ from coord._platform.clock import clock
 from coord.opening import Opened
 from coord.transports import socket_paths
 from real.cli.harness import output
-from real.opening.conftest import SMALL, Opener
+from real.opening.fixtures import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.

@@ -18,10 +18,9 @@ from coord._member.report import Report
 from coord._reporting.monitor import ProblemMonitor
 from coord.metrics import export, http, siblings
 from real.health.hosts import get
-from real.opening.conftest import SMALL
-from real.opening.test_from_env import deployment  # noqa: F401
-from real.transactions.conftest import postgres, postgres_template  # noqa: F401
+from real.opening.fixtures import SMALL
 from support.ports import free_port
+from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.waiting import until
 
 WARNING = "for metrics and health checks"
@@ -69,7 +68,7 @@ def fail(*arguments, **keywords):
     ["open", "client", *(pytest.param(store, marks=pytest.mark.slow) for store in ("etcd", "postgres"))],
     indirect=True,
 )
-def test_a_worker_warns_once_and_takes_the_port_later(deployment, directory, port, other_program, monkeypatch, caplog):  # noqa: F811
+def test_a_worker_warns_once_and_takes_the_port_later(deployment, directory, port, other_program, monkeypatch, caplog):
     monkeypatch.chdir(directory)
     for name, value in deployment.items():
         monkeypatch.setenv(name, value)

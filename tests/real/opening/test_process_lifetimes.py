@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.opening.conftest import SMALL, Opener
+from real.opening.fixtures import SMALL, Opener
 from support.checkout import search_path
 
 HOLDER = """

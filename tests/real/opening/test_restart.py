@@ -16,7 +16,7 @@ from coord._backends.client import ClientBackend
 from coord._backends.shared import SharedBackend
 from coord._process.coordinators import lifecycle
 from coord._records.names import ELECTION
-from real.opening.conftest import SMALL, Opener
+from real.opening.fixtures import SMALL, Opener
 from support.waiting import MAX_WAIT, until
 
 

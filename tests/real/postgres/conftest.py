@@ -8,13 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 import coord
-from real.transactions.conftest import pgbouncer, postgres, postgres_template  # noqa: F401
+from support.postgres_fixtures import pgbouncer, postgres, postgres_template, url  # noqa: F401
 from support.waiting import MAX_WAIT
-
-
-@pytest.fixture
-def url(postgres):  # noqa: F811
-    return f"postgresql://app@127.0.0.1:{postgres.port}/one"
 
 
 @pytest.fixture
@@ -23,7 +18,7 @@ def group():
 
 
 @pytest.fixture
-def connect(url, group):
+def connect(url, group):  # noqa: F811
     """Return a function that starts a client of the test's group. The clients are stopped after the test."""
     with ExitStack() as clients:
 

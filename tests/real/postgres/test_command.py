@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import secrets
 import signal
@@ -15,6 +14,7 @@ import pytest
 
 from coord.cli.main import main
 from real.cli.harness import Process, environment, error_line, output, parsed, run, run_forked
+from real.postgres.doctor import findings
 from real.transactions.databases import program
 from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
@@ -46,11 +46,6 @@ def empty_database(postgres):
     name = f"db_{secrets.token_hex(4)}"
     postgres.ask(f"CREATE DATABASE {name}")
     return name
-
-
-def findings(*arguments):
-    done = run("doctor", "-o", "json", *arguments)
-    return done.returncode, {finding["check"]: finding for finding in json.loads(done.stdout)["findings"]}
 
 
 def test_cron_commands_work_with_nothing_else_running(at):

@@ -13,7 +13,7 @@ from coord._backends.postgres import restore, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Read, RowId
-from real.postgres.test_command import findings
+from real.postgres.doctor import findings
 from real.transactions.standby import Standby
 from support.waiting import LONG_WAIT, until
 

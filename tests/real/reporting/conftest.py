@@ -6,10 +6,9 @@ import itertools
 
 import pytest
 
-from real.etcd.conftest import shared_etcd  # noqa: F401
-from real.postgres.conftest import url  # noqa: F401
 from real.reporting.sites import ETCD, POSTGRESQL, Site, set_thresholds
-from real.transactions.conftest import postgres, postgres_template  # noqa: F401
+from support.etcd_fixtures import shared_etcd  # noqa: F401
+from support.postgres_fixtures import postgres, postgres_template, url  # noqa: F401
 
 _numbers = itertools.count()
 

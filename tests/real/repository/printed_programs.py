@@ -17,8 +17,8 @@ from pathlib import Path
 
 import coord
 from real.frameworks.server import environment
-from real.health import test_daemon_guide as daemon
-from real.repository import test_deployment_guide as deployment
+from real.health import daemon_programs as daemon
+from real.repository import deployment_commands as deployment
 from support.pages import ROOT, blocks, read, shell_variables
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until

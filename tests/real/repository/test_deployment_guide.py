@@ -15,13 +15,20 @@ import pytest
 
 import coord
 from real.frameworks.server import Server
+from real.repository.deployment_commands import (
+    GUNICORN,
+    LOCAL_COMMANDS,
+    PAGE,
+    REMOTE_COMMAND,
+    SETTINGS,
+    UVICORN,
+    WORKER,
+)
 from support.pages import ROOT, blocks, read, run_shell
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
-PAGE = read("deployment")
 MAIN, DJANGO_JOBS, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE.replace('"0 2 * * *", tz="Europe/Berlin"', "1"))
-UVICORN, GUNICORN, WORKER, LOCAL_COMMANDS, REMOTE_COMMAND = blocks(PAGE, "sh")
 _, KEYGEN, CONTAINER = blocks(read("containers"), "sh")
 JOBS = """
 import os
@@ -29,12 +36,6 @@ import os
 @here.schedule("pid", 1)
 def print_pid(due):
     os.write(1, f"job ran in {os.getpid()}\\n".encode())
-"""
-SETTINGS = """
-import os
-BASE_DIR = os.getcwd()
-INSTALLED_APPS = ["django.contrib.sessions", "coord.contrib.django", "shop"]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
 """
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import coord
+from real.security.restricted import restricted_client  # noqa: F401
 from real.security.secure_group import SecureGroup
 
 

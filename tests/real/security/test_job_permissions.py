@@ -11,11 +11,10 @@ from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs import operations
 from coord._features.jobs.once import records
 from coord._features.jobs.store import CoordinatorStore
-from real.security.test_permissions import restricted_client  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
 
-def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monkeypatch):  # noqa: F811
+def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monkeypatch):
     monkeypatch.setattr(job_cleanup, "PERIODS_MAX", 1)
     monkeypatch.setattr(job_cleanup, "_PERIODS_PER_CLEANUP", 1)
     prefixes = ("coord/once/report/", "coord/once-newest/report", "coord/once-rests/report/")
@@ -25,7 +24,7 @@ def test_a_restricted_client_deletes_its_oldest_periods(restricted_client, monke
     assert [record.key for record in records(client.config, "report")] == [*"345"]
 
 
-def test_operations_obey_permissions(restricted_client):  # noqa: F811
+def test_operations_obey_permissions(restricted_client):
     worker, reader = restricted_client("jobs"), restricted_client("viewer", "read=")
     admin = restricted_client("oncall", "admin")
     until(lambda: all(caller_of(client).loop.engine.protocol_version == NEWEST for client in (worker, admin)))
@@ -48,7 +47,7 @@ def test_operations_obey_permissions(restricted_client):  # noqa: F811
         job()
 
 
-def test_locks_per_key_and_selections_of_records_obey_the_same_permissions(restricted_client):  # noqa: F811
+def test_locks_per_key_and_selections_of_records_obey_the_same_permissions(restricted_client):
     prefixes = ("coord/once/charge/", "coord/once-newest/charge", "coord/once-rests/charge/")
     client = restricted_client("jobs", "lock=once:charge", *(f"write={prefix}" for prefix in prefixes))
     assert client.once("charge", lock_per_key=True, on_busy="wait")(lambda: True)(key="1")

@@ -15,20 +15,6 @@ from coord._consensus.wire.version import NEWEST
 from real.security.secure_group import SecureGroup
 from support.waiting import MAX_WAIT, until
 
-Connect = Callable[..., coord.Client]
-
-
-@pytest.fixture
-def restricted_client(locked: SecureGroup, connect: Connect) -> Callable[..., coord.Client]:
-    """A client by that name, with a key and these rights."""
-
-    def make(name: str, *permissions: str) -> coord.Client:
-        locked.lines.append(" ".join(["client", name, locked.make_key(name), *permissions]))
-        locked.write_list()
-        return connect(list(locked.peers.values()), group="locked", name=name, keys=locked.keys(name))
-
-    return make
-
 
 def refused(what: str, call: Callable[[], object]) -> None:
     with pytest.raises(coord.AuthenticationError, match=f"does not let it {what}"):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 import coord
-from real.security.test_permissions import restricted_client  # noqa: F401
 from support.shard_workers import Worker, short_delays  # noqa: F401
 from support.waiting import until
 
@@ -13,7 +12,7 @@ WORKER = ("write=coord/shards/mail/", "lock=shards:mail", "lock=shard:mail/")
 READER = ("read=coord/shards/mail/", "read=shard:mail/")
 
 
-def test_a_restricted_worker_owns_items_and_a_restricted_reader_sees_them(locked, restricted_client):  # noqa: F811
+def test_a_restricted_worker_owns_items_and_a_restricted_reader_sees_them(locked, restricted_client):
     locked.nodes["a"].config["tenants/a"] = 1
     worker = Worker(restricted_client("poller", *WORKER, "read=tenants/").shards("mail", prefix="tenants/"))
     worker.wait_for(1)
@@ -22,7 +21,7 @@ def test_a_restricted_worker_owns_items_and_a_restricted_reader_sees_them(locked
     assert worker.shards.close()
 
 
-def test_missing_permissions_are_reported(restricted_client, caplog):  # noqa: F811
+def test_missing_permissions_are_reported(restricted_client, caplog):
     worker = Worker(restricted_client("poller", "write=jobs/", "lock=jobs/").shards("mail", count=1))
     until(lambda: "does not let it" in caplog.text, "the log message")
     with pytest.raises(coord.AuthenticationError, match="does not let it"):

@@ -1,3 +1,3 @@
 """A directory whose path is short enough for Unix sockets."""
 
-from real.frameworks.conftest import directory  # noqa: F401
+from real.frameworks.fixtures import directory  # noqa: F401

@@ -14,7 +14,7 @@ import coord.testing
 from coord._features.calls.caller import caller_of
 from coord._process import frameworks
 from coord.contrib import asgi
-from real.serving.test_rules import declare
+from real.serving.declarations import declare
 from support.waiting import until
 
 SERVER = {"type": "lifespan", "asgi": {"version": "3.0"}}

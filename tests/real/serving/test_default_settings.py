@@ -16,7 +16,7 @@ import pytest
 
 from real.frameworks.server import Server
 from real.serving.events import events
-from real.serving.test_servers import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
+from real.serving.setups import Setup, await_workers, during_a_run, pids, prepare, roles, send_tasks, serving
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until
 

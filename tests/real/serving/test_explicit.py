@@ -12,7 +12,7 @@ from coord._features import unserved
 from coord._platform import logs
 from coord._process import frameworks
 from coord._process.coordinators import serving
-from real.serving.test_rules import declare, script
+from real.serving.declarations import declare, script
 from support.waiting import MAX_WAIT, until
 
 UNSERVED = "No process serves election 'leader', schedule 'job', shards 'items'"

@@ -16,7 +16,7 @@ from coord._process import frameworks
 from coord._process.coordinators import serving
 from coord.contrib import asgi, wsgi
 from real.frameworks.server import Server
-from real.serving.test_rules import declare
+from real.serving.declarations import declare
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -14,7 +14,7 @@ from coord._platform import modules
 from coord._process import frameworks, gunicorn, instances, uwsgi
 from coord.contrib import _wsgi_start, wsgi
 from real.frameworks.server import Server, run
-from real.serving.test_rules import declare, script
+from real.serving.declarations import declare, script
 from support.waiting import until
 
 

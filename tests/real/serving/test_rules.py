@@ -14,17 +14,8 @@ import coord
 from coord._features.calls.caller import caller_of
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import serving
-from real.frameworks.server import run
+from real.serving.declarations import declare, script
 from support.waiting import until
-
-
-def declare(here):
-    """Declare one piece of each kind of work, and return the set of those that have run."""
-    ran = set()
-    here.schedule("job", 1)(lambda: ran.add("job"))
-    here.on_leader(lambda leadership: ran.add("leader"))
-    here.shards("items", count=1).on_assigned(lambda shard: ran.add("shard") or shard.stopping.wait())
-    return ran
 
 
 @pytest.mark.parametrize(
@@ -94,11 +85,6 @@ def test_a_process_hands_its_work_over_when_it_stops_serving(directory, monkeypa
         monkeypatch.setenv("COORD_SERVE", "0")
         until(lambda: not here.config.keys("coord/serving/") and here.election("leader").leader() is None)
         until(lambda: here.shards("items", count=1).owners() == {0: None})
-
-
-def script(directory, source, *arguments):
-    (directory / "script.py").write_text(source)
-    return run("script.py", *arguments, directory=directory)
 
 
 def test_a_pool_process_takes_work_that_only_it_declares(directory):

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from simulated.testing import test_group
-from simulated.testing.test_group import group, make  # noqa: F401  # fixtures
+from simulated.testing.group_cases import GroupCases, group, make  # noqa: F401  # fixtures
 
 
 @pytest.fixture
@@ -13,5 +12,5 @@ def virtual() -> bool:
     return False
 
 
-class TestGroupWithThreads(test_group.TestGroup):
+class TestGroupWithThreads(GroupCases):
     pass

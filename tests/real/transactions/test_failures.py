@@ -17,19 +17,13 @@ import coord
 import coord.aio
 from coord._features.calls.remote_view import RemoteView
 from coord._platform import logs
+from real.transactions.cases import on, on_postgres, transact
 from real.transactions.databases import connect, make_sqlite, run, write
-from real.transactions.test_hosts import Row, leave_in_doubt
-from real.transactions.test_participants import on, on_postgres, transact
+from real.transactions.engines import engine_of
+from real.transactions.in_doubt import Row, leave_in_doubt
 from simulated.commits.databases import Database
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT
-
-
-def engine_of(database):
-    dialect = "sqlite" if database.driver == "sqlite" else f"postgresql+{database.driver.partition('-')[0]}"
-    engine = sqlalchemy.create_engine(f"{dialect}://", creator=database.connect, poolclass=sqlalchemy.QueuePool)
-    database.callback(engine.dispose)
-    return engine
 
 
 @pytest.mark.parametrize("on_fork", ["attach", "raise"])

@@ -19,31 +19,12 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from coord._features.transactions.participants.adapt import adapt
-from coord.testing.participants import HookedParticipant
 from real.cli.harness import error_line, output, parsed
-from real.transactions.databases import dsn, write
+from real.transactions.databases import dsn
+from real.transactions.in_doubt import Row, leave_in_doubt
 from support.waiting import MAX_WAIT, until
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
-
-
-def leave_in_doubt(here, database, key, hold=None):
-    """The database commits, and its answer is lost."""
-
-    def hook(step):
-        if step == "after tpc_commit":
-            raise ConnectionError
-
-    tx, connection = here.transaction(), database.open()
-    tx.enlist(HookedParticipant(adapt(connection), hook), name="one")
-    write(connection, key)
-    tx.put(key, "decided")
-    if hold:
-        tx.require(hold)
-    with pytest.raises(coord.TransactionInDoubt):
-        tx.commit()
-    return tx.id
 
 
 @on_sqlite
@@ -124,11 +105,6 @@ def test_asyncio(here, database, key):
     assert here.config.keys() == [f"{key}{number}" for number in range(5)]
     assert all(map(database.has, here.config.keys()))
     assert not database.has(key)
-
-
-class Row(orm.declarative_base()):
-    __tablename__ = "rows"
-    key = sqlalchemy.Column(sqlalchemy.Text, primary_key=True)
 
 
 def test_sqlalchemy(here, database, key):

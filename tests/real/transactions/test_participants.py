@@ -14,27 +14,11 @@ from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.postgresql_prepare import Prepared
 from coord._features.transactions.participants.sqlite import SQLite
 from coord.testing import check_participant
-from real.transactions.conftest import POSTGRESQL_CASES
+from real.transactions.cases import SQLITE_MODES, on, on_postgres, transact
 from real.transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
 from simulated.commits.databases import Database
 
-
-def on(*drivers):
-    return pytest.mark.parametrize("database", drivers, indirect=True)
-
-
-on_postgres = on(*POSTGRESQL_CASES)
-SQLITE_MODES = [{}, {"isolation_level": None}, {"isolation_level": "EXCLUSIVE"}]
 SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
-
-
-def transact(here, connection, key, *, mode=None, then=lambda: None, alone=False):
-    with here.transaction() as tx:
-        write(tx.enlist(connection, name="one", mode=mode), key)
-        if not alone:
-            tx.put(key, 1)
-        then()
-    return tx
 
 
 @on(

@@ -12,10 +12,10 @@ import coord
 import coord.aio
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
+from real.transactions.cases import on, on_postgres, transact
 from real.transactions.databases import Postgres, connect, dsn, read, run, write
 from real.transactions.pgbouncer import PgBouncer
 from real.transactions.proxy import Proxy
-from real.transactions.test_participants import on, on_postgres, transact
 from support.waiting import until
 
 SETTINGS = "SELECT name || '=' || setting FROM pg_settings UNION ALL SELECT current_user"

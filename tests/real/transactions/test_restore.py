@@ -18,9 +18,9 @@ from coord._features.transactions.records import TransactionRecords
 from coord.testing.participants import HookedParticipant
 from real.cli.harness import error_line, output, parsed
 from real.cli.harness import run as command
-from real.cli.test_snapshot import saved_file
+from real.cli.recovered_groups import saved_file
 from real.transactions.databases import run, write
-from real.transactions.test_hosts import leave_in_doubt
+from real.transactions.in_doubt import leave_in_doubt
 from simulated.commits.databases import Database
 from support.waiting import MAX_WAIT, until
 

@@ -11,12 +11,11 @@ from sqlalchemy import event, orm, text
 import coord
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from real.transactions.conftest import Database
+from real.transactions.cases import Database, on, on_postgres
 from real.transactions.databases import make_sqlite
+from real.transactions.engines import engine_of
+from real.transactions.in_doubt import Row
 from real.transactions.outages import at_every_step, disconnect, transact_with_outage
-from real.transactions.test_failures import engine_of
-from real.transactions.test_hosts import Row
-from real.transactions.test_participants import on, on_postgres
 
 
 def transact(here, session, key, mode=None, then=lambda: None):

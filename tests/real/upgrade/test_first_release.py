@@ -11,7 +11,7 @@ import coord
 from real.processes.harness import Group
 from real.processes.history import History
 from real.processes.workload import Workload
-from real.upgrade.test_rolling import WRITES, check_end, use
+from real.upgrade.mixed_groups import WRITES, check_end, use
 from support.waiting import MAX_WAIT
 
 

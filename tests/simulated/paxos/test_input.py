@@ -9,8 +9,8 @@ import msgpack
 from coord._consensus.paxos import messages
 from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
 from coord._consensus.security.permissions import parse_permissions
-from pure.golden.test_golden import agrees, from_text, to_text
-from pure.machine.test_transactions import spoiled
+from pure.golden.text_form import agrees, from_text, to_text
+from pure.machine.applying import spoiled
 from pure.storage.builders import PATH, fresh_storage
 from simulated.paxos.harness import Cluster
 from simulated.paxos.schedules import Worker

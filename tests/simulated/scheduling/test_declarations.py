@@ -14,8 +14,7 @@ from coord._features.jobs.timer import TIMER
 from coord.testing import Group
 from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON
 from simulated.scheduling.long_run import memory_of
-from simulated.scheduling.test_operations import logged, store
-from simulated.scheduling.test_rules import fail, seconds
+from simulated.scheduling.shortcuts import fail, logged, seconds, store
 from support.rewording import reword_errors
 
 

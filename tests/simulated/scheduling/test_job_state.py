@@ -16,7 +16,7 @@ from coord._platform import logs
 from coord._records.job_pause import pause_path
 from coord._reporting.job_index import job_summaries
 from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON
-from simulated.scheduling.test_rules import fail
+from simulated.scheduling.shortcuts import fail
 
 
 def store(site, worker="a"):

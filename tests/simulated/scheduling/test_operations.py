@@ -17,24 +17,14 @@ from coord._features.jobs.definition import DECLARED
 from coord._features.jobs.invocation import JobInvocation
 from coord._features.jobs.listing import find_job
 from coord._features.jobs.store import CoordinatorStore
-from coord._platform import logs
 from coord.testing import Group
 from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON
-from simulated.scheduling.test_rules import fail, seconds
+from simulated.scheduling.shortcuts import fail, logged, seconds, store
 from support.slow import slow_after
-
-
-def store(site):
-    return CoordinatorStore(caller_of(site[site.group.leader().name]))
 
 
 def attempts(site):
     return find_job(store(site), "job").attempts
-
-
-def logged(caplog):
-    logs.flush(60)
-    return caplog.text
 
 
 @pytest.mark.parametrize(("grace", "late"), [(None, [3 * HOUR]), (10, [])])

@@ -20,9 +20,8 @@ from coord.cli import job, job_output
 from simulated.scheduling.clients import ClientDeployment
 from simulated.scheduling.deployment import DAY, HOUR, NOON
 from simulated.scheduling.edits import moment
-from simulated.scheduling.test_operations import logged
-from simulated.scheduling.test_rules import fail
-from simulated.scheduling.test_sets import declare, dues, item_keys
+from simulated.scheduling.set_items import declare, dues, item_keys
+from simulated.scheduling.shortcuts import fail, logged
 
 
 @pytest.fixture

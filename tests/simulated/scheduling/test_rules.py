@@ -10,15 +10,7 @@ import pytest
 from coord._features.jobs.records import record_path
 from coord._platform import logs
 from simulated.scheduling.deployment import DAY, HOUR, MINUTE, NOON, utc
-
-
-def seconds(site):
-    """Return the due time of each call, in seconds after NOON."""
-    return [due - NOON for due in site.dues()]
-
-
-def fail(run):
-    raise OSError("no printer")
+from simulated.scheduling.shortcuts import fail, seconds
 
 
 def test_a_virtual_group_runs_schedules_from_a_fixed_date(coord_virtual_group):
@@ -240,8 +232,8 @@ def test_a_slow_run_is_overdue_only_once_it_blocks_the_following_due_time(single
 
     def work(run):
         if run.due == night:
-            for seconds in (23 * HOUR, DAY + 10 * MINUTE):
-                single.skip_to(night + seconds)
+            for delay in (23 * HOUR, DAY + 10 * MINUTE):
+                single.skip_to(night + delay)
                 overdue.append(single.overdue())
 
     single.declare("0 2 * * *", work=work)

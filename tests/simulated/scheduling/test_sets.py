@@ -13,12 +13,11 @@ from coord._features.jobs.listing import find_job
 from coord._features.jobs.plan import Jitter
 from coord._features.jobs.sets import feed, handle, store
 from coord._features.jobs.timer import TIMER
-from coord._records.names import has_item
 from simulated.scheduling.clients import ClientDeployment
-from simulated.scheduling.deployment import DAY, HOUR, NOON, Run
+from simulated.scheduling.deployment import DAY, HOUR, NOON
 from simulated.scheduling.edits import Edits, moment
-from simulated.scheduling.test_operations import logged
-from simulated.scheduling.test_rules import fail
+from simulated.scheduling.set_items import declare, dues, item_keys
+from simulated.scheduling.shortcuts import fail, logged
 
 
 @pytest.fixture
@@ -31,26 +30,6 @@ def site():
 def single():
     with ClientDeployment(NOON + 1, members=1) as site:
         yield site
-
-
-def declare(site, work=lambda run: None, on=None, **options):
-    for worker in on or site.names:
-
-        @site[worker].schedule_set("set", **options)
-        def items(item, due, worker=worker):
-            site.runs.append(run := Run(item, due.timestamp(), worker, site.now))
-            work(run)
-            run.ended = site.now
-
-    return items
-
-
-def dues(site, item="a"):
-    return [due - NOON for due in site.dues(item)]
-
-
-def item_keys(site):
-    return [key for key in site.keys("coord/") if has_item(key)]
 
 
 def most_at_once(site):

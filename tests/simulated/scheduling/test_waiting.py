@@ -21,7 +21,7 @@ from coord._features.jobs.store import CoordinatorStore
 from coord._features.locks.lock import Lock
 from simulated.scheduling.deployment import HOUR, MINUTE, NOON
 from simulated.scheduling.preference import Scenario
-from simulated.scheduling.test_rules import fail, seconds
+from simulated.scheduling.shortcuts import fail, seconds
 from support.slow import slow, slow_after
 
 #: The latest start of a run that nothing delays, in seconds.

@@ -1,4 +1,4 @@
-"""Fixtures that create nodes in this process, with short election timeouts, and stop them after the test."""
+"""Fixtures that create nodes in this process from arbitrary arguments, and stop them after the test."""
 
 from __future__ import annotations
 

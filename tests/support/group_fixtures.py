@@ -1,4 +1,4 @@
-"""Fixtures that create groups, and stop them at the end of the test."""
+"""Fixtures that create groups in this process, and stop them at the end of the test."""
 
 from __future__ import annotations
 

@@ -1,0 +1,19 @@
+"""Reads the command's settings from flags, variables and files."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+import pytest
+
+from coord._backends.settings import Settings
+from coord.cli.settings import add_arguments, settings_of
+
+needs_toml = pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
+
+
+def read(*flags: str, **environment: str) -> Settings:
+    parser = argparse.ArgumentParser()
+    add_arguments(parser)
+    return settings_of(parser.parse_args(flags), environment)

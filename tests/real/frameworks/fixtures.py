@@ -1,0 +1,15 @@
+"""The fixture for a directory whose path is short enough for Unix sockets."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+
+@pytest.fixture
+def directory() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        yield Path(path)

@@ -1,0 +1,11 @@
+"""The programs of docs/guides/daemon.md."""
+
+from support.pages import blocks, read
+
+PAGE = read("daemon")
+PROGRAM, HANDLER, ASYNC_PROGRAM = blocks(PAGE)
+PROGRAMS = {
+    "plain": PROGRAM,
+    "handler": PROGRAM.replace("election.run(", f"{HANDLER}\nelection.run("),
+    "asyncio": ASYNC_PROGRAM,
+}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.checkout import ROOT, TESTS
+from support.checkout import ROOT, TESTS, existing
 
 #: Tests in these paths are long and independent, so they are distributed one by one. The tests of any other file
 #: stay together: in `tests/real` they share servers, and elsewhere they are too short to be worth distributing.
@@ -28,6 +28,7 @@ _INDEPENDENT = (
 )
 #: The tests of the conformance suite share one group for each entry point, so they stay together by entry point.
 _CONFORMANCE = "tests/real/conformance/"
+existing(*_INDEPENDENT, _CONFORMANCE)
 _ENTRY_POINT = re.compile(r"[\[-]on=((?:aio-)?\w+)")
 
 

@@ -17,6 +17,8 @@ from coord._member.epoch import CLOCK_SKEW, gate_command
 from coord._platform import logs
 from pure.machine.lock_scenarios import EPOCH, MINUTE, A, B, C, Locks
 
+pytestmark = pytest.mark.one_python
+
 #: The TTL of the sessions that `Locks` opens, which belong to members.
 TTL = 10
 CLIENT = 77

@@ -16,6 +16,8 @@ from pure.machine.comparison import (
 from pure.machine.histories import SMALL, WIDE, Historian, newest_machine
 from support.sample_sizes import seeds
 
+pytestmark = pytest.mark.one_python
+
 
 @pytest.mark.parametrize("newest", [False, True])
 def test_every_reply_and_every_state_is_the_references(newest: bool) -> None:

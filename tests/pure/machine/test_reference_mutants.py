@@ -13,6 +13,8 @@ from coord._consensus.machine.state_snapshot import DamagedState
 from pure.fuzz import locks
 from simulated.simulation.rewrite import Edit, rewritten
 
+pytestmark = pytest.mark.one_python
+
 MUTANTS = {
     "a revocation ignores the token": Edit(lock_commands, "revoke", "token in (hold.token, hold.alias)", "True"),
     "a revocation hits every reader": Edit(lock_commands, "revoke", "hold.session == holder", "True"),

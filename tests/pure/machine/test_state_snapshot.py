@@ -26,6 +26,8 @@ from coord._consensus.machine.state_snapshot import (
 )
 from pure.machine.histories import WIDE, Historian
 
+pytestmark = pytest.mark.one_python
+
 
 def machine_with_a_past(seed: int = 3) -> Machine:
     """A random past, up to a moment with something in every table."""

@@ -18,6 +18,8 @@ from coord._consensus.machine.values import DEPTH_MAX, UnstorableValue, Value, d
 from coord.errors import QuotaExceeded
 from coord.options import VALUE_BYTES_MAX
 
+pytestmark = pytest.mark.one_python
+
 TEXT = st.text(st.characters(exclude_categories=["Cs"]))
 LEAVES = (
     st.none()

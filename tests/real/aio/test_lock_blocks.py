@@ -17,6 +17,8 @@ from real.aio.support import lose_session, one, run, soon
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.quick
+
 
 async def in_new_task(awaitable):
     async def step():

@@ -29,6 +29,8 @@ from support.ports import free_port
 from support.slow import slow, slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
+pytestmark = pytest.mark.quick
+
 LEAP_DAY = "0 2 29 2 *"
 #: etcd cannot end a single hold.
 REVOKING = *WITH_MEMBERS, "postgresql"

@@ -15,6 +15,8 @@ import pytest
 from real.cli.harness import Process, environment, error_line, output, parsed, run
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(scope="module")
 def at(shared_workdir: Path) -> Iterator[tuple[str, str]]:

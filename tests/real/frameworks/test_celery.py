@@ -14,6 +14,8 @@ import coord
 from real.frameworks.server import Server, run
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("celery")
 
 

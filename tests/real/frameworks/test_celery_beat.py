@@ -24,6 +24,8 @@ from celery.schedules import crontab, schedule  # noqa: E402
 
 from coord.contrib.celery import LeaderScheduler  # noqa: E402
 
+pytestmark = pytest.mark.newest
+
 BERLIN = ZoneInfo("Europe/Berlin")
 #: Six days before the clocks go back, and before they go forward.
 AUTUMN, SPRING = datetime(2026, 10, 19, 10, tzinfo=BERLIN), datetime(2026, 3, 23, 10, tzinfo=BERLIN)

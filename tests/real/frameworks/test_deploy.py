@@ -19,7 +19,10 @@ from support.pages import run_shell
 from support.waiting import MAX_WAIT
 
 pytest.importorskip("gunicorn")
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
+pytestmark = [
+    pytest.mark.newest,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address"),
+]
 
 
 @pytest.fixture

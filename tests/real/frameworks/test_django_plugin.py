@@ -12,6 +12,8 @@ from real.frameworks.server import environment
 from support.pages import blocks, read
 from support.waiting import LONG_WAIT
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("django")
 
 SETTINGS = """

@@ -13,6 +13,8 @@ from real.frameworks.server import Server, run
 from support.checkout import ROOT
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 EXAMPLES = ROOT / "examples"
 
 

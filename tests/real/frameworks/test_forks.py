@@ -18,6 +18,8 @@ from real.opening.fork_rounds import ROUNDS
 from real.opening.forking import CASES, Found, expected, place
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 #: Returns the results of `ROUNDS` workers.
 Ask = Callable[[], list[Found]]
 

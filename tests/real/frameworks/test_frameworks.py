@@ -10,6 +10,8 @@ import pytest
 import coord
 from real.frameworks.server import Server, run
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.mark.slow
 def test_django(directory: Path) -> None:

@@ -10,6 +10,8 @@ from real.frameworks.green_libraries import available
 from real.frameworks.server import Server, run
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 
 def test_gevent(directory: Path) -> None:
     available("gevent")

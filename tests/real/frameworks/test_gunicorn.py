@@ -13,6 +13,8 @@ from real.frameworks.server import Server
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("gunicorn")
 
 

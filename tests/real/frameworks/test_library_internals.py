@@ -23,6 +23,8 @@ from support.checkout import search_path
 from support.internals import relies_on
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.newest
+
 
 def test_billiard():
     with relies_on("billiard.Process._target", frameworks._target_module):

@@ -12,6 +12,8 @@ import coord
 from coord.contrib import systemd
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.newest
+
 
 def receive(listener: socket.socket) -> list[str]:
     return listener.recv(4096).decode().splitlines()

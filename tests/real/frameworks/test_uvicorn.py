@@ -9,6 +9,8 @@ import pytest
 import coord
 from real.frameworks.server import Server
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("uvicorn")
 
 

@@ -9,6 +9,8 @@ import pytest
 from real.frameworks.server import Server
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("pyuwsgi")
 
 

@@ -15,6 +15,8 @@ from coord.metrics.shared import SharedSource
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.ported
+
 
 @pytest.fixture
 def home(tmp_path):

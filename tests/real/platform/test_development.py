@@ -18,7 +18,7 @@ from support.consoles import Console, run
 from support.ports import free_port
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.ported, pytest.mark.slow]
 
 IS_WINE = sys.platform == "win32" and hasattr(ctypes.WinDLL("ntdll"), "wine_get_version")
 COORD = ("-m", "coord")

@@ -26,6 +26,8 @@ from support.consoles import run
 from support.ports import free_port
 from support.waiting import until
 
+pytestmark = pytest.mark.ported
+
 windows = pytest.mark.skipif(sys.platform != "win32", reason="platform: a rule of Windows")
 
 

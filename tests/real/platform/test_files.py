@@ -23,6 +23,8 @@ from coord.transports.address import parse_peer
 from coord.transports.ipc import PathClaim
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.ported
+
 windows = pytest.mark.skipif(sys.platform != "win32", reason="platform: a rule of Windows")
 DESKTOP_FILES = (".DS_Store", "Thumbs.db", "Desktop.ini", "._identity.tmp")
 

@@ -12,7 +12,7 @@ from coord.transports import probe
 from coord.transports.address import Target
 from coord.transports.ipc import SocketFile
 
-pytestmark = pytest.mark.posix
+pytestmark = [pytest.mark.ported, pytest.mark.posix]
 
 
 @pytest.fixture

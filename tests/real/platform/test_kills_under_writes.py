@@ -9,11 +9,15 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 import coord
 from coord._consensus.storage.recovery import is_segment_name
 from coord._consensus.storage.snapshots import is_snapshot_name
 from support.checkout import search_path
 from support.waiting import LONG_WAIT, MAX_WAIT, until
+
+pytestmark = pytest.mark.ported
 
 KILLS = 3
 #: Text mode would translate or stop at these bytes.

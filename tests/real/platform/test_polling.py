@@ -16,6 +16,8 @@ from coord.transports import poller
 from coord.transports.zeromq import ZeroMQTransport
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.ported
+
 
 def test_select_reports_ready_and_closed_sockets():
     poll = SelectPoll()

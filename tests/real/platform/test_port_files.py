@@ -24,6 +24,8 @@ from support import waiting
 from support.transport_harness import Member, until
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.ported
+
 
 @pytest.fixture(autouse=True)
 def port_files(monkeypatch):

@@ -19,6 +19,8 @@ from coord._platform import files, process_locks, processes
 from coord._platform.processes import has_exited, is_abandoned, is_running, look_up, publish
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.ported
+
 needs_proc = pytest.mark.skipif(processes.this_process() is None, reason="platform: needs /proc")
 with_proc = pytest.mark.parametrize("system", [pytest.param("proc", marks=needs_proc)], indirect=True)
 without_proc = pytest.mark.parametrize("system", ["lock"], indirect=True)

@@ -11,6 +11,8 @@ from support.checkout import TESTS
 from support.slow import slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 APPLICATION = """
 import os
 

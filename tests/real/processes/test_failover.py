@@ -15,9 +15,13 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from real.processes.harness import Group, MemberProcess
 from support.safety import check_states
 from support.waiting import MAX_WAIT
+
+pytestmark = pytest.mark.quick
 
 ROUNDS = int(os.environ.get("COORD_ROUNDS", "1"))
 EVERY_SECONDS = 0.005

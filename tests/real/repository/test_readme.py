@@ -16,6 +16,8 @@ from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, with
 from support.ports import free_port
 from support.waiting import until
 
+pytestmark = pytest.mark.quick
+
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 
 

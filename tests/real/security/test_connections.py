@@ -26,6 +26,8 @@ from support.ports import free_port
 from support.tcp_proxy import TcpProxy
 from support.waiting import until
 
+pytestmark = pytest.mark.quick
+
 Connect = Callable[..., coord.Client]
 CANARY = b"canary-in-plain-text"
 

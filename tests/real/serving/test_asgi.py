@@ -17,6 +17,8 @@ from coord.contrib import asgi
 from real.serving.declarations import declare
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 SERVER = {"type": "lifespan", "asgi": {"version": "3.0"}}
 TEST_CLIENT = {"type": "lifespan"}
 

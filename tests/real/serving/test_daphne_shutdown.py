@@ -10,6 +10,8 @@ import pytest
 from real.frameworks.server import environment
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 pytest.importorskip("daphne")
 
 APPLICATION = """

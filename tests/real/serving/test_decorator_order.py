@@ -8,6 +8,8 @@ import coord
 from coord._features import misuse
 from coord.testing import in_memory
 
+pytestmark = pytest.mark.newest
+
 
 def with_flask(here, declare):
     app = pytest.importorskip("flask").Flask("shop")

@@ -20,7 +20,11 @@ from real.serving.setups import Setup, await_workers, during_a_run, pids, prepar
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="platform: reads /proc")]
+pytestmark = [
+    pytest.mark.newest,
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="platform: reads /proc"),
+]
 
 # The numbers of processes are set only where the default depends on the machine.
 SETUPS = {

@@ -18,6 +18,8 @@ from coord.testing import in_memory
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 FORMS = "on_leader", "on_elected", "run", "lead", "leader_only"
 
 

@@ -15,6 +15,8 @@ from coord._process.coordinators import serving
 from real.serving.declarations import declare, script
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 UNSERVED = "No process serves election 'leader', schedule 'job', shards 'items'"
 
 

@@ -17,6 +17,8 @@ from coord.contrib.asgi import with_lifespan
 from coord.testing import Group
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.mark.parametrize("asynchronous", [False, True])
 def test_a_hook_that_blocks_later_hooks_is_named_and_they_never_start(monkeypatch, caplog, asynchronous):

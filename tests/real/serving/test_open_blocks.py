@@ -15,6 +15,8 @@ from real.serving.events import events
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 PRELUDE = """
 import threading, time
 import coord

@@ -14,6 +14,8 @@ from real.frameworks.server import UWSGI, Server
 from support.slow import slow
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 SETUP = """
 import os
 import coord, coord.aio, coord.contrib.asgi

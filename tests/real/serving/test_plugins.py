@@ -20,6 +20,8 @@ from real.serving.declarations import declare
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.fixture
 def here(directory, monkeypatch):

@@ -17,6 +17,8 @@ from real.frameworks.server import Server, run
 from real.serving.declarations import declare, script
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.fixture
 def here(directory, monkeypatch):

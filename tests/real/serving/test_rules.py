@@ -17,6 +17,8 @@ from coord._process.coordinators import serving
 from real.serving.declarations import declare, script
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 
 @pytest.mark.parametrize(
     ("argument", "variable", "serves"),

@@ -36,6 +36,8 @@ from support.ports import free_port
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 NEITHER = ()
 
 

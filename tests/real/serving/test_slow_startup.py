@@ -7,6 +7,8 @@ import pytest
 
 from support.slow import slow
 
+pytestmark = pytest.mark.newest
+
 SETUP = """
 import asyncio, time
 import coord, coord.contrib.asgi, coord.contrib.wsgi

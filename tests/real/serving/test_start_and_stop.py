@@ -14,6 +14,8 @@ from real.serving.events import events
 from support.ports import free_port
 from support.waiting import until
 
+pytestmark = pytest.mark.newest
+
 for module in "daphne", "fastapi", "granian", "gunicorn", "hypercorn", "pyuwsgi", "quart", "uvicorn", "waitress":
     if find_spec(module) is None:
         pytest.skip(f"{module} is not installed", allow_module_level=True)

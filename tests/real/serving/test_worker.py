@@ -11,6 +11,8 @@ import coord
 from real.frameworks.server import Server
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 PRELUDE = """
 import asyncio, contextlib, logging, os, signal, threading, time
 import coord, coord.aio

@@ -18,6 +18,8 @@ from coord._process.coordinators.serving import KitMode
 from support.fork_server import run_forked
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 KINDS = {"schedule": "schedule", "on_elected": "election", "on_revoked": "election", "shard": "shard"}
 #: "lambda" is a regular function that returns a coroutine.
 STYLES = ["sync", "async", "lambda"]

@@ -9,6 +9,8 @@ import pytest
 
 from support.waiting import LONG_WAIT
 
+pytestmark = pytest.mark.newest
+
 BEGIN = """
 import asyncio, atexit, multiprocessing, os, sys, tempfile, threading, time
 import coord

@@ -24,6 +24,8 @@ from real.frameworks.server import run
 from support.interruptions import Interrupt, interrupt_everywhere
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 WITH_STDLIB = ("coord.", "threading", "contextlib", __name__)
 
 

@@ -13,6 +13,8 @@ from coord._platform import logs
 from coord._platform.logs import REPEATS_MAX, WAITING_MAX, Log
 from support.waiting import MAX_WAIT, until
 
+pytestmark = pytest.mark.newest
+
 
 class Slow(logging.Handler):
     """Blocks until `gate` is set."""

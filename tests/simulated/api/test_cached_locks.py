@@ -13,6 +13,8 @@ from coord.cli.lock import _rows
 from coord.testing import Group
 from support.waiting import until
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group():

@@ -12,6 +12,8 @@ from coord._reporting.problems import find_problems, find_unchecked
 from coord.transports.base import UP
 from simulated.api.surveyed import Surveyed
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def site():

@@ -9,6 +9,8 @@ import pytest
 import coord
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 def test_an_update_that_always_conflicts_ends_at_its_deadline() -> None:
     with Group(members=1, virtual=True) as group:

@@ -6,6 +6,8 @@ from coord._features.calls.caller import caller_of
 from coord.testing import Group
 from simulated.commits.databases import Database
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node():

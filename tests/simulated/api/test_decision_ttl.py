@@ -13,6 +13,8 @@ from coord._member.clients.register_calls import readable_by
 from coord._member.replica import member_of
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group(request):

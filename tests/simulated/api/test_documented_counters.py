@@ -9,6 +9,8 @@ import coord
 from coord.testing import Group
 from support.pages import ROOT
 
+pytestmark = pytest.mark.quick
+
 
 def load_counter(page, here):
     """Return the page's locked function, as printed."""

@@ -12,6 +12,8 @@ from coord._features.elections.election import Election
 from coord._features.elections.leadership import Leader, Leadership
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 #: The default; `coord.testing` runs with defaults in virtual time.
 TTL = coord.Options().session_ttl
 

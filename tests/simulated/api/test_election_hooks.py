@@ -18,6 +18,8 @@ from coord.testing import Group
 from simulated.api.hook_log import HookLog
 from support.slow import seed_parameters
 
+pytestmark = pytest.mark.quick
+
 TTL = coord.Options().session_ttl
 
 

@@ -11,6 +11,8 @@ from coord._platform import logs
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group() -> Iterator[Group]:

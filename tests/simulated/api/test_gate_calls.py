@@ -17,6 +17,8 @@ from coord._features.calls.caller import caller_of
 from coord._platform import logs
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 WAIT = 60
 NOTICE = r"grants no locks for about \d+ s more"
 

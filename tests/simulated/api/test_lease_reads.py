@@ -10,6 +10,8 @@ from coord import Node, Options, Unavailable
 from coord._member.replica import Replica
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 LEASES = Options(lease_reads=True)
 
 

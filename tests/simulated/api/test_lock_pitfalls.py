@@ -14,6 +14,8 @@ from coord._consensus.storage.directory import open_directory
 from coord._consensus.wire.peer_messages import KeepaliveResponse
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group() -> Iterator[Group]:

@@ -7,6 +7,8 @@ from coord._consensus.wire import version
 from coord.testing import Group
 from support.slow import seed_parameters
 
+pytestmark = pytest.mark.quick
+
 HEARTBEAT = Options().heartbeat
 #: Some simulated members never take the fast path.
 SEEDS = seed_parameters(2, 4)

@@ -17,6 +17,8 @@ from coord._features.jobs.records import RECORDS
 from coord.testing import Group
 from support.slow import slow
 
+pytestmark = pytest.mark.quick
+
 TTL = coord.Options().session_ttl
 #: How long a lock stays closed after its holder was lost, with a session that has to run out before.
 LOST = 3 * TTL

@@ -15,6 +15,8 @@ import coord
 from coord._features.jobs.once import records
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def node() -> Iterator[coord.Node]:

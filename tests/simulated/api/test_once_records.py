@@ -19,6 +19,8 @@ from coord._platform import logs
 from coord.testing import Group
 from support.slow import slow
 
+pytestmark = pytest.mark.quick
+
 DAY, YEAR = 86_400.0, 365 * 86_400.0
 
 

@@ -1,7 +1,11 @@
 """A member that has lost its group stops reporting holders."""
 
+import pytest
+
 import coord.testing
 from coord._features.coordinator import backend_of
+
+pytestmark = pytest.mark.quick
 
 
 def test_holders_are_reported_for_one_lease_of_an_outage():

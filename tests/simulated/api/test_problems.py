@@ -20,6 +20,8 @@ from coord._reporting.problems import find_problems, find_unchecked, grant_delay
 from coord.cli import ok_to_stop
 from support.checkout import ROOT
 
+pytestmark = pytest.mark.quick
+
 
 class Observed:
     """A group whose periodic tasks run once a second, which virtual time does not do by itself."""

@@ -21,6 +21,8 @@ from coord._platform import logs
 from coord.testing import Group
 from support.slow import slow
 
+pytestmark = pytest.mark.quick
+
 TTL = coord.Options().session_ttl
 #: The sizes of names are in bytes: two of them for each of these.
 LONGEST = "ä" * (NAME_BYTES_MAX // 2)

@@ -14,6 +14,8 @@ from coord.testing import Group
 from simulated.commits.databases import Database
 from support.storage_state import segment_count
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group(request):

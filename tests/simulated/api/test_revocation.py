@@ -12,6 +12,8 @@ from coord._features.calls.revocation import revoke
 from coord._features.locks.hold import request_of
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group():

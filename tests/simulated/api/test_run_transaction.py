@@ -17,6 +17,8 @@ from coord.testing import Group
 from coord.testing.participants import HookedParticipant
 from simulated.commits.databases import Database
 
+pytestmark = pytest.mark.quick
+
 LOCKED = sqlite3.OperationalError("database is locked")
 
 

@@ -7,6 +7,8 @@ from coord._features.calls.caller import caller_of
 from coord._platform import logs
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 HOUR = 3600
 #: A due time of an hourly schedule.
 DUE = 1_767_225_600

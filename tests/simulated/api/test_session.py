@@ -11,6 +11,8 @@ import coord
 from coord._platform import logs
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 OPTIONS = coord.Options()
 VALID, JEOPARDY, SUSPENDED, EXPIRED = "VALID", "JEOPARDY", "SUSPENDED", "EXPIRED"
 

@@ -16,6 +16,8 @@ from coord._platform import logs
 from coord._records import shard_layout
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group() -> Iterator[Group]:

@@ -5,6 +5,8 @@ import pytest
 import coord
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 TTL = 0.4
 
 

@@ -13,6 +13,8 @@ from coord.transports.base import UP
 from simulated.api.surveyed import Surveyed
 from support.slow import slow, slow_after
 
+pytestmark = pytest.mark.quick
+
 LARGEST = 65_000
 #: Mbit/s, and the round trip in seconds.
 LINKS = [[1, 0.3], [4, 0.002], *slow([1, 0.002], [2, 0.1], [10, 0.3], [100, 0.3])]

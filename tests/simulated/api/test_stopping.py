@@ -12,6 +12,8 @@ from coord.testing import Group
 from simulated.api.holds import take
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.quick
+
 LEASE = coord.Options().lease
 
 

@@ -16,6 +16,8 @@ from coord.cli.problem_findings import problem_findings
 from coord.transports.base import DOWN, UP
 from simulated.api.surveyed import Surveyed
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def site():

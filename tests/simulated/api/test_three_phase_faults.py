@@ -13,6 +13,8 @@ from coord.testing import Group
 from simulated.commits.databases import Database
 from support.slow import slow
 
+pytestmark = pytest.mark.quick
+
 
 def commits(seed):
     """Run some commits under faults, and count the outcomes that their callers saw."""

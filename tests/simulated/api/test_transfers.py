@@ -21,6 +21,8 @@ from coord.testing import Group
 from support.slow import slow
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.quick
+
 
 class Race:
     """Each member has a candidate, whose work takes a random time to stop."""

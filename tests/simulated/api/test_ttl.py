@@ -21,6 +21,8 @@ from coord.testing import Group
 from simulated.simulation.rewrite import Edit, rewritten
 from support.slow import seed_parameters
 
+pytestmark = pytest.mark.quick
+
 #: Sessions outlast every fault, so it is the ttl that ends a hold.
 OPTIONS = coord.Options(session_ttl=60.0)
 TTLS = (0.5, 1.0, 3.0, 8.0)

@@ -4,6 +4,8 @@ import pytest
 
 from coord.testing import Group
 
+pytestmark = pytest.mark.quick
+
 
 def hold(group, node):
     return node.lock("lock").acquire()

@@ -8,6 +8,8 @@ import coord.testing
 from coord._features.calls.caller import caller_of
 from coord._member import joining, replica
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("is_old_release", [False, True])
 @pytest.mark.parametrize("bind", ["tcp://0.0.0.0:7400", "tcp://[::]:7400"])

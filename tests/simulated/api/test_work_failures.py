@@ -17,6 +17,8 @@ from coord._reporting.failure_rows import read_failures, with_failures
 from coord.testing import Group
 from support.waiting import MAX_WAIT
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def group():

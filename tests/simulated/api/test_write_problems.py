@@ -12,6 +12,8 @@ from coord._reporting.problem_kinds import Problem, Subject
 from coord._reporting.problems import find_problems
 from coord._reporting.state_report import work_facts
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(("keys", "states"), [(8, []), (9, ["nearly full"]), (10, ["full"])])
 def test_a_quota_is_a_warning_before_it_is_full(keys, states):

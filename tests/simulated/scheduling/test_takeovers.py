@@ -8,6 +8,8 @@ from simulated.scheduling.clients import ClientDeployment
 from simulated.scheduling.takeovers import Takeovers
 from support.slow import slow_after
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("first", slow_after(1, range(0, 80, 8)))
 def test_kills_of_the_member_cost_no_run_and_repeat_only_that_of_a_dead_worker(first):

@@ -11,6 +11,8 @@ import coord
 from coord.testing import QUICK, Group
 from simulated.testing.group_cases import GroupCases
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def virtual() -> bool:

@@ -13,6 +13,8 @@ import coord
 from coord._platform.clock import clock
 from coord.testing import Group, virtual
 
+pytestmark = pytest.mark.quick
+
 DEFAULTS = coord.Options()
 
 

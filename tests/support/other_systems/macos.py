@@ -13,11 +13,13 @@ import sys
 import tempfile
 from pathlib import Path
 
+from support.checkout import ported_files
+
 #: The README's entry point, the tests that depend most on the system, and the smoke tests of all other entry points.
-_SELECTED = "from_env or platform or fork or test_lock_interrupts or test_asyncio or test_constructors or smoke"
+_SELECTED = "from_env or ported or fork or test_lock_interrupts or test_asyncio or test_constructors or smoke"
 #: tox.ini explains these options.
 _PLUGINS = ["--disable-plugin-autoload", "-p", "xdist", "-p", "coord.testing.plugin"]
-_DEFAULT = [*_PLUGINS, "-n", "2", "-k", _SELECTED, "tests/real/conformance", "tests/real/platform"]
+_DEFAULT = [*_PLUGINS, "-n", "2", "-k", _SELECTED, "tests/real/conformance", *ported_files()]
 #: The form of TMPDIR on macOS, where /var is a symbolic link to /private/var.
 _MACOS_TMPDIR = f"/var/folders/xx/{'x' * 30}/T"
 

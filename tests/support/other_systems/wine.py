@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from support.checkout import ROOT
+from support.checkout import ROOT, ported_files
 
 _VERSION = "3.12"
 _HOME = ROOT / ".tox" / "wine"
@@ -32,7 +32,7 @@ _PACKAGES += ["fastapi==0.115.12", "starlette==0.46.2", "pydantic==1.10.22"]
 #: pip evaluates environment markers for the system that it runs on, so it would not download these.
 _WINDOWS_ONLY = ["colorama", "tzdata", "pip"]
 #: The tests of the platform layer, and the conformance suite on every entry point that needs no other server.
-_DEFAULT_RUNS = (["-n", "1", "-m", "", "tests/real/platform"], ["-n", "3", "tests/real/conformance"])
+_DEFAULT_RUNS = (["-n", "1", "-m", "", *ported_files()], ["-n", "3", "tests/real/conformance"])
 
 
 def main():

@@ -1,6 +1,6 @@
 """`python -m benchmarks.schedules`: punctuality, recovery and idle cost of `schedule`, with real processes.
 
-The workers are those of `tests/real/schedules`, so this needs the `test` extra and etcd. All options of coord have
+The workers are those of `tests/real/jobs/schedules`, so this needs the `test` extra and etcd. All options of coord have
 their defaults. Linux only. The exit code is 1 if a due time ran twice, runs overlapped, or a part failed.
 """
 
@@ -27,7 +27,7 @@ from coord._records.timetable import Timetable
 
 sys.path.append(str(ROOT / "tests"))
 
-from real.schedules.fleet import Fleet
+from real.jobs.schedules.fleet import Fleet
 from support.waiting import until
 
 SETUPS = "processes", "uvicorn", "gunicorn", "gunicorn-preload", "etcd"

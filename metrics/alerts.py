@@ -1,7 +1,7 @@
 """Prometheus alert rules for coord.
 
 Where possible, thresholds derive from what the members report, such as their quorum and election timeout. No rule
-names a Prometheus job, because each installation has its own job names. `tests/real/monitoring` fires each alert alone.
+names a Prometheus job, because each installation has its own job names. `tests/real/metrics` fires each alert alone.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The Grafana dashboard for coord. It shows problems first, then jobs, elections and locks, then Raft and disks.
 
-The panels are plain data, from which `render` builds the JSON. `tests/real/monitoring` evaluates every query.
+The panels are plain data, from which `render` builds the JSON. `tests/real/metrics` evaluates every query.
 """
 
 from __future__ import annotations

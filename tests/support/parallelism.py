@@ -16,14 +16,14 @@ from support.checkout import ROOT, TESTS, existing
 _INDEPENDENT = (
     "tests/real/campaigns/test_default_stores.py",
     "tests/real/health/truth/",
-    "tests/real/monitoring/test_backend_alerts.py",
+    "tests/real/metrics/test_backend_alerts.py",
     "tests/real/promises/",
     "tests/real/released/test_programs.py",
-    "tests/real/serving/test_servers.py",
+    "tests/real/contrib/serving/test_servers.py",
     "tests/real/upgrade/test_rollback.py",
     "tests/simulated/exhaustive/",
     "tests/simulated/simulation/",
-    "tests/simulated/commits/",
+    "tests/simulated/transactions/",
     "tests/simulated/paxos/",
 )
 #: The tests of the conformance suite share one group for each entry point, so they stay together by entry point.

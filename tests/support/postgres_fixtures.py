@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from real.transactions import databases
-from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
+from support import databases
+from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 
 
 @pytest.fixture(scope="session")

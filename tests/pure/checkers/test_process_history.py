@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from real.processes.history import History
+from real.member.history import History
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.files import OsFiles
 from coord.cli.wal import DAMAGED, OK, USAGE, add_parser
-from pure.storage.builders import appended, batch, meta_of, open_storage, put, take_snapshot
+from support.storage_builders import appended, batch, meta_of, open_storage, put, take_snapshot
 
 
 def run(*words: str) -> int:

@@ -1,6 +1,6 @@
 """Target `core`: in any state, the Raft core ignores a message, processes it, or halts.
 
-The bytes drive the forger of `pure.raft.test_hostile`, which picks values close to the valid ones. Each message is encoded
+The bytes drive `pure.raft.forger`, which picks values close to the valid ones. Each message is encoded
 and decoded first, so the core sees only what a decoder accepts, and each response must be encodable. Finally the member
 restarts from its disk.
 """

@@ -25,7 +25,7 @@ from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from pure.fuzz.frames import repair_batches
 from pure.golden import samples
-from pure.properties.frames import noop_batch
+from pure.wire.frame_strategies import noop_batch
 
 AS_IT_IS, WITH_SNAPSHOT, TWO_SEGMENTS = 0x80, 0x40, 0x20
 _FILES = samples.write_directory().files

@@ -16,7 +16,7 @@ from coord.errors import ConfigurationError, StorageError
 from coord.transports.address import parse_peer
 from pure.fuzz.chooser import Chooser
 from pure.fuzz.clients import _MEMBER, _ROUTES, Harness
-from pure.storage.builders import appended, fresh_storage, open_storage, put
+from support.storage_builders import appended, fresh_storage, open_storage, put
 
 #: Who reads this in the log of its group could not encode a frame to that member, or not dial it, and would stop.
 IMPOSSIBLE = [("é", "tcp://127.0.0.1:3"), ("a b", "tcp://127.0.0.1:3"), ("", "tcp://127.0.0.1:3"), ("c", "nowhere")]

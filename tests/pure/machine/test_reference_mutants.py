@@ -11,7 +11,7 @@ from coord._consensus.machine.hold_ttls import HoldTtls
 from coord._consensus.machine.lock_table import LockTable
 from coord._consensus.machine.state_snapshot import DamagedState
 from pure.fuzz import locks
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 pytestmark = pytest.mark.one_python
 

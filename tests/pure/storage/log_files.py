@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from coord._consensus.storage.records import SEGMENT_HEADER_BYTES, read_record, read_segment_header
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH
 from support.disk_faults import crash_states
+from support.storage_builders import PATH
 
 
 def segments(disk: MemoryDisk) -> list[str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from coord._consensus.storage import records
-from pure.storage.builders import PATH, appended, fresh_storage, open_storage, take_snapshot
 from support.disk_faults import content_hash, crash_subsets
+from support.storage_builders import PATH, appended, fresh_storage, open_storage, take_snapshot
 from support.storage_state import segment_count
 
 PIECES = [b"%0100d" % number for number in range(1, 13)]

@@ -8,9 +8,9 @@ import pytest
 
 from coord._consensus.raft.messages import HardState, Persist
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
 from pure.storage.log_files import power_cut, segments, used
 from support.disk_faults import crash_subsets
+from support.storage_builders import appended, batch, fresh_storage, open_storage, put, take_snapshot
 
 
 def test_a_mark_written_when_idle_is_on_disk_before_a_segment_that_counts_it() -> None:

@@ -12,8 +12,8 @@ from coord._consensus.storage.directory import DataDirectory, StoredIdentity, is
 from coord._consensus.storage.files import OsFiles
 from coord.errors import ConfigurationError, IdentityError, StorageError
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH, counter_mint, fresh_storage, open_data
 from support.disk_faults import crash_states
+from support.storage_builders import PATH, counter_mint, fresh_storage, open_data
 
 
 def open_as(disk: MemoryDisk, *, group: str = "g", name: str = "a", fingerprint: int = 77) -> DataDirectory:

@@ -7,7 +7,7 @@ import pytest
 from coord._consensus.storage import wal
 from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH, appended, open_storage, put, take_snapshot
+from support.storage_builders import PATH, appended, open_storage, put, take_snapshot
 from support.storage_state import reserve_held
 
 MIB = 1 << 20

@@ -20,8 +20,8 @@ from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 from support.disk_faults import crash_states
+from support.storage_builders import MEMBERSHIP, PATH, appended, fresh_storage, open_storage, put, take_snapshot
 from support.storage_state import reserve_held
 
 ENOUGH = snapshots._LAST_ENTRIES

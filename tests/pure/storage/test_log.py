@@ -16,7 +16,10 @@ from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.disk import DiskStorage
 from coord.errors import StorageError
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import (
+from pure.storage.log_files import last_segment, power_cut, record_offsets, segments, used
+from simulated.storage.crash_runner import ModelState
+from support.disk_faults import crash_states
+from support.storage_builders import (
     PATH,
     appended,
     batch,
@@ -27,9 +30,6 @@ from pure.storage.builders import (
     take_snapshot,
     voted,
 )
-from pure.storage.log_files import last_segment, power_cut, record_offsets, segments, used
-from simulated.storage.crash_runner import ModelState
-from support.disk_faults import crash_states
 from support.storage_state import reserve_held, segment_count
 
 

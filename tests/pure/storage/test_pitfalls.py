@@ -19,7 +19,10 @@ from coord._consensus.storage.records import (
 )
 from coord._consensus.storage.recovery import read_log
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import (
+from pure.storage.log_files import last_segment, power_cut, record_offsets, segments
+from simulated.storage.crash_runner import killed_and_recovered
+from support.disk_faults import crash_states
+from support.storage_builders import (
     PATH,
     appended,
     batch,
@@ -31,9 +34,6 @@ from pure.storage.builders import (
     take_snapshot,
     voted,
 )
-from pure.storage.log_files import last_segment, power_cut, record_offsets, segments
-from simulated.storage.crash_runner import killed_and_recovered
-from support.disk_faults import crash_states
 
 
 def test_pitfall_2_a_vote_is_durable_when_it_is_said_to_be() -> None:

@@ -15,8 +15,8 @@ from coord._consensus.storage import recovery
 from coord._consensus.storage.records import CHECKPOINT, MARK, NUMBER_LIMIT, PERSIST, SegmentHeader, encode_record
 from coord._consensus.storage.recovery import LogReading, read_log, segment_name
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH, appended, fresh_storage, put, take_snapshot
 from support.sample_sizes import seeds
+from support.storage_builders import PATH, appended, fresh_storage, put, take_snapshot
 
 SEED, HUGE = 77, NUMBER_LIMIT
 

@@ -25,7 +25,9 @@ from coord.errors import StorageError
 from coord.options import Options
 from coord.testing.memory_disk import MemoryDisk
 from coord.testing.realtime import Disk
-from pure.storage.builders import (
+from support.disk_faults import crash_states
+from support.sample_sizes import seeds
+from support.storage_builders import (
     PATH,
     appended,
     batch,
@@ -36,8 +38,6 @@ from pure.storage.builders import (
     put,
     take_snapshot,
 )
-from support.disk_faults import crash_states
-from support.sample_sizes import seeds
 
 Either = DiskStorage | VolatileStorage
 

@@ -5,8 +5,8 @@ import threading
 
 import coord.aio
 from real.aio.support import one, run, soon
-from real.schedules.outage import LONG_PERIOD
-from real.schedules.sets import FUTURE, HOUR, PAST
+from support.overdue_schedules import LONG_PERIOD
+from support.schedule_sets import FUTURE, HOUR, PAST
 
 
 def test_runs_start_on_the_event_loop_after_a_long_wait_for_a_slot():

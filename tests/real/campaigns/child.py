@@ -1,4 +1,4 @@
-"""The start-up of a campaign's child process, which `real.processes.harness.MemberProcess` controls."""
+"""The start-up of a campaign's child process, which `support.member_processes.MemberProcess` controls."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 import coord
-from real.processes.member import say, serve
+from support.member_program import say, serve
 
 
 def run_child(start: Callable[..., Any]) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from real.processes.harness import MemberProcess
+from support.member_processes import MemberProcess
 from support.waiting import MAX_WAIT
 
 

@@ -21,7 +21,7 @@ from functools import partial
 import pytest
 
 import coord
-from real.transactions import databases, pgbouncer
+from support import databases, pgbouncer
 from support.etcd_servers import Etcd
 from support.waiting import MAX_WAIT, until
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from real.cli.harness import Process, StartNode
 from real.cli.terminal import StartTerminal, Terminal
+from support.command_line import Process, StartNode
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from real.cli.harness import Process, run, run_forked
+from support.command_line import Process, run, run_forked
 from support.etcd_servers import Etcd
 from support.node_group import STEADY
 from support.ports import free_addresses
@@ -33,7 +33,7 @@ class Servers(ExitStack):
 
     @cached_property
     def postgresql(self):
-        from real.transactions import databases  # the quick tests run without psycopg
+        from support import databases  # the quick tests run without psycopg
 
         if databases.INITDB is None:
             pytest.skip(databases.MISSING)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from real.cli.harness import normalized
+from support.command_line import normalized
 from support.pages import blocks, read
 
 PAGE = read("cli")

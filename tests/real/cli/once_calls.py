@@ -10,7 +10,7 @@ from typing import Any
 
 import coord
 from coord._records.timetable import Timetable
-from real.cli.harness import run
+from support.command_line import run
 from support.waiting import until
 
 #: Not due during a test.

@@ -12,11 +12,11 @@ from coord._consensus.machine import commands
 from coord._consensus.machine.state_machine import Machine
 from coord._consensus.raft.membership import membership_of
 from coord.cli.snapshot import write_file
-from real.cli.harness import (
+from real.cli.holding import HoldClient
+from support.command_line import (
     output,
     run,
 )
-from real.cli.holding import HoldClient
 from support.waiting import until
 
 

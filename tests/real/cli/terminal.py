@@ -12,7 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 
-from real.cli.harness import environment
+from support.command_line import environment
 from support.waiting import MAX_WAIT
 
 COORD = (sys.executable, "-m", "coord.cli")

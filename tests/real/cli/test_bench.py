@@ -10,8 +10,8 @@ import pytest
 import coord
 from coord._backends.control.errors import FAILED, USAGE
 from coord.cli.output import INTERRUPTED
-from real.cli.harness import error_line, output, parsed, run
 from real.cli.terminal import CTRL_C, StartTerminal
+from support.command_line import error_line, output, parsed, run
 from support.ports import free_port
 from support.waiting import until
 

@@ -12,7 +12,7 @@ import coord
 from coord._backends.control.client import ControlClient
 from coord._client import watches
 from real.cli.deployments import DEPLOYMENTS, Group, Servers
-from real.cli.harness import error_line, output, parsed, run
+from support.command_line import error_line, output, parsed, run
 from support.node_group import STEADY
 from support.ports import free_addresses
 from support.releases import unpack

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from real.cli.harness import output
 from real.cli.terminal import StartTerminal
+from support.command_line import output
 
 PROMPT = "ready> "
 #: How each is started without its user's settings, and what it is told first.

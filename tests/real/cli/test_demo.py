@@ -16,8 +16,8 @@ from coord._backends.control.errors import CommandError
 from coord.cli.demo.command import LIMIT_SECONDS, Demo, missing_writes
 from coord.cli.demo.member import SLOTS, key_of
 from real.cli.examples import matches_page
-from real.cli.harness import Process
 from real.cli.terminal import CTRL_C, StartTerminal
+from support.command_line import Process
 from support.waiting import until
 
 #: So short are the pauses in which one can watch; what happens is the same.

@@ -18,7 +18,7 @@ from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.node import Node
 from real.cli.examples import PAGE, examples, matches_page
-from real.cli.harness import StartNode, environment, in_parallel, parsed, run
+from support.command_line import StartNode, environment, in_parallel, parsed, run
 from support.fork_server import ForkedProcess
 from support.pages import PAGES, blocks, read
 from support.ports import free_port

@@ -13,7 +13,7 @@ from coord._backends.control.errors import TIMEOUT, CommandError
 from coord.cli import checks, doctor
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup
 from coord.cli.problem_findings import problem_findings
-from real.cli.harness import run
+from support.command_line import run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

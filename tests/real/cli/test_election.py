@@ -15,7 +15,7 @@ import coord
 import coord.aio
 from coord._platform import logs
 from real.cli.deployments import DEPLOYMENTS, STORES, Group, Servers
-from real.cli.harness import error_line, output, parsed
+from support.command_line import error_line, output, parsed
 from support.node_group import STEADY
 from support.releases import RELEASE_0_5, unpack
 from support.waiting import MAX_WAIT, until

@@ -17,7 +17,7 @@ from coord._member.clients import queries
 from coord.cli import in_process
 from coord.errors import Unavailable
 from real.cli.deployments import Group, Servers
-from real.cli.harness import error_line, parsed, run
+from support.command_line import error_line, parsed, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 

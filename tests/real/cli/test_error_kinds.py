@@ -9,8 +9,8 @@ import pytest
 from coord._backends.control.client import ControlClient, control_address
 from coord._backends.control.errors import FAILED, CommandError, kind_from_old_member
 from coord.errors import ErrorKind
-from real.cli.harness import environment, error_line, output, parsed, run_process
 from support.checkout import ROOT
+from support.command_line import environment, error_line, output, parsed, run_process
 from support.releases import RELEASE_0_6, unpack
 from support.waiting import MAX_WAIT
 

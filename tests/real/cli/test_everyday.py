@@ -22,8 +22,8 @@ import pytest
 
 from coord._features.recipes.shards import planner
 from real.cli.deployments import DEPLOYMENTS, STORES, WITH_MEMBERS, Group, Servers
-from real.cli.harness import Process, error_line, output, parsed
 from real.cli.holding import is_gone
+from support.command_line import Process, error_line, output, parsed
 from support.node_group import STEADY
 from support.ports import free_port
 from support.slow import slow, slow_after

@@ -11,7 +11,7 @@ from coord._backends.control.errors import FAILED, OK, USAGE
 from coord.cli import hash as command
 from coord.cli.hash import DIVERGED, NOT_COMPARABLE, diverged_members, not_compared
 from coord.node import Node
-from real.cli.harness import NAMES, STEADY, StartNode, Trio, error_line, output, parsed, run
+from support.command_line import NAMES, STEADY, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import until
 
 ABC = ("a", "b", "c")

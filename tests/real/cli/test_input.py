@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import coord
-from real.cli.harness import error_line, output, run, run_process
+from support.command_line import error_line, output, run, run_process
 
 CONTROL = "\x1b]0;title\x07\x9b2J"
 VALUES: list[Any] = [

@@ -7,7 +7,7 @@ import pytest
 import coord
 from coord._backends.control import held_locks, operations
 from coord._features.calls.local_view import LocalView
-from real.cli.harness import Process, error_line, output, parsed, run
+from support.command_line import Process, error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -6,7 +6,7 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from real.cli.harness import NAMES, STEADY, environment, error_line, in_parallel, output, run
+from support.command_line import NAMES, STEADY, environment, error_line, in_parallel, output, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -22,8 +22,8 @@ from coord._backends.control.protocol import ConnectionClosed, FrameReader, rece
 from coord._backends.control.server import CONNECTIONS_MAX, ControlServer
 from coord._member.lease_file import read_leases
 from coord._platform.clock import clock
-from real.cli.harness import Process, StartNode, error_line, in_parallel, output, parsed, run, run_forked
 from real.cli.holding import HOLD, HoldClient, Journal, LeaseProxy, is_gone, wait_until_gone
+from support.command_line import Process, StartNode, error_line, in_parallel, output, parsed, run, run_forked
 from support.waiting import MAX_WAIT, until
 
 #: Short leases, and elections that leave room for them; `session_ttl` is long enough for a machine that is busy.

@@ -17,7 +17,7 @@ from coord._backends.control.errors import exit_code
 from coord.cli.commands import build_parser
 from coord.cli.completion import places
 from coord.errors import ERRORS, CoordError
-from real.cli.harness import Process, environment, error_line, output, run, run_process
+from support.command_line import Process, environment, error_line, output, run, run_process
 from support.waiting import MAX_WAIT
 
 COMMANDS = dict(places(build_parser()))[""].words

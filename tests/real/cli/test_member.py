@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from real.cli.harness import STEADY, StartNode, error_line, output, parsed
+from support.command_line import STEADY, StartNode, error_line, output, parsed
 from support.waiting import until
 
 

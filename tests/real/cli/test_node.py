@@ -15,8 +15,8 @@ import pytest
 
 from coord._backends.control.errors import CommandError
 from coord.node import Node
-from real.cli import harness
-from real.cli.harness import StartNode, error_line, output, run
+from support import command_line
+from support.command_line import StartNode, error_line, output, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT
 
@@ -40,7 +40,7 @@ def test_settings_that_are_refused(
     workdir: Path, arguments: tuple[str, ...], problem: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Before it has taken over its process, so this one will do.
-    monkeypatch.setattr(harness, "NEED_A_PROCESS", ())
+    monkeypatch.setattr(command_line, "NEED_A_PROCESS", ())
     monkeypatch.setattr(Node, "start", mock.Mock(side_effect=CommandError("it was started")))
     assert problem in error_line(2, "node", *(argument.replace("{}", str(workdir)) for argument in arguments))
     assert not list(workdir.iterdir())

@@ -21,7 +21,7 @@ from coord._features.jobs.recorder import RunRecorder
 from coord._features.jobs.store import CoordinatorStore
 from coord.cli import once as once_commands
 from coord.cli.supervisor import Supervisor
-from real.cli.harness import error_line, output, parsed, run, run_forked
+from support.command_line import error_line, output, parsed, run, run_forked
 from support.waiting import until
 
 

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 import coord
-from real.cli.harness import run, run_forked
+from support.command_line import run, run_forked
 from support.waiting import until
 
 

@@ -16,8 +16,8 @@ from coord._features.calls.caller import caller_of
 from coord._features.config_map import Transaction
 from coord._member.replica import member_of
 from coord.cli import once as once_commands
-from real.cli.harness import parsed, run
 from real.cli.once_calls import by_command, check_agreement
+from support.command_line import parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -9,8 +9,8 @@ import coord
 from coord._consensus.security.keys import generate
 from coord._records.job_summary import record_path
 from coord._records.timetable import period_key
-from real.cli.harness import output, parsed, run
 from real.cli.once_calls import DECADE, RARE, declare
+from support.command_line import output, parsed, run
 from support.ports import free_addresses
 
 

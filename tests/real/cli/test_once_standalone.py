@@ -16,7 +16,7 @@ import pytest
 import coord
 from coord.cli.standby import is_standby
 from coord.cli.stopped import read_directory
-from real.cli.harness import Process, environment, error_line, run, run_forked
+from support.command_line import Process, environment, error_line, run, run_forked
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

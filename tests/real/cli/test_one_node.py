@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from real.cli.harness import Process, environment, error_line, output, parsed, run
+from support.command_line import Process, environment, error_line, output, parsed, run
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.quick

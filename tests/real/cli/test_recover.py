@@ -28,8 +28,9 @@ from coord._features.fencing.guard import FenceGuard
 from coord.errors import CoordError, StaleToken, StorageError
 from coord.node import Node
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
-from real.cli.harness import (
+from real.cli.recovered_groups import token_of, wait_for_leader
+from simulated.storage.crash_workload import CHANGING
+from support.command_line import (
     NAMES,
     QUICK,
     Process,
@@ -42,11 +43,10 @@ from real.cli.harness import (
     parsed,
     run,
 )
-from real.cli.recovered_groups import token_of, wait_for_leader
-from simulated.storage.crash_workload import CHANGING
 from support.disk_faults import content_hash, crash_subsets
 from support.pages import blocks, read, run_shell
 from support.ports import free_port
+from support.storage_builders import PATH, appended, batch, counter_mint, fresh_storage, put, take_snapshot, voted
 from support.waiting import MAX_WAIT, until
 
 # What is on the disk, wherever it is stopped.

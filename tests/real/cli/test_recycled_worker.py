@@ -10,7 +10,7 @@ import coord
 from coord._backends.control.client import ControlClient
 from coord.cli.selection import Selection
 from coord.cli.standby import is_standby
-from real.cli.harness import Process, output
+from support.command_line import Process, output
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -10,7 +10,7 @@ import pytest
 
 import coord
 from coord.cli import in_process
-from real.cli.harness import Process, error_line, output
+from support.command_line import Process, error_line, output
 from support.ports import free_addresses
 
 

@@ -16,8 +16,8 @@ from coord._backends.control.protocol import BadControlFrame, FrameReader
 from coord._member.lease_file import LeaseFile, read_leases
 from coord._platform.clock import clock
 from coord.cli.run import RestartBackoff
-from real.cli.harness import Process, environment, error_line, run
 from real.cli.holding import Journal, ScriptedNode, is_gone, wait_until_gone
+from support.command_line import Process, environment, error_line, run
 from support.waiting import MAX_WAIT
 
 #: A lease that does not matter.

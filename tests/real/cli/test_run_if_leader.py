@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import coord
-from real.cli.harness import NAMES, Process, StartNode, Trio, error_line, parsed, run
 from real.cli.holding import CRASH, Journal, LeaseProxy, is_gone, lease_proxies
+from support.command_line import NAMES, Process, StartNode, Trio, error_line, parsed, run
 from support.waiting import until
 
 #: Short leases, yet with some time from SIGTERM to SIGKILL, and from that to the end, for a busy machine.

@@ -4,7 +4,7 @@ import threading
 
 import coord
 from coord._consensus.security.keys import generate
-from real.cli.harness import error_line, output, parsed, run
+from support.command_line import error_line, output, parsed, run
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -29,8 +29,8 @@ from coord.cli import snapshot
 from coord.cli.restore_history import HISTORY_SUFFIX, RestoreHistory, locked
 from coord.cli.snapshot import read_file, write_file
 from coord.node import Node
-from real.cli.harness import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from real.cli.recovered_groups import PEERS, Old, saved_file, token_of, wait_for_leader
+from support.command_line import QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import until
 
 # What a new group takes over of an old one.

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from real.cli.harness import Process, error_line, output
+from support.command_line import Process, error_line, output
 from support.fork_server import ForkedProcess
 from support.waiting import MAX_WAIT
 

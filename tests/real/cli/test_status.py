@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.cli.harness import NAMES, QUICK, Process, StartNode, Trio, normalized, output, run
 from real.cli.terminal import COLOUR, CTRL_C, StartTerminal
+from support.command_line import NAMES, QUICK, Process, StartNode, Trio, normalized, output, run
 from support.waiting import until
 
 

@@ -15,7 +15,7 @@ import pytest
 import coord
 from coord._consensus.storage import offline
 from coord._member.inbox import Inbox
-from real.cli.harness import error_line, run
+from support.command_line import error_line, run
 from support.waiting import until
 
 

@@ -9,7 +9,7 @@ import pytest
 import coord
 from coord._features.coordinator import backend_of
 from real.cli.deployments import STORES, Group, Servers
-from real.cli.harness import run
+from support.command_line import run
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 

@@ -18,7 +18,7 @@ from coord._consensus.storage import liveness
 from coord.cli import takeover
 from coord.cli.takeover import MemberConnection
 from coord.cli.watch_events import watch_events
-from real.cli.harness import Process, error_line, run
+from support.command_line import Process, error_line, run
 from support.rewording import reword_errors
 from support.waiting import MAX_WAIT
 

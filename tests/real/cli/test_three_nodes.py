@@ -9,7 +9,7 @@ import pytest
 
 import coord
 from coord.cli.measure import probe_members
-from real.cli.harness import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
+from support.command_line import NAMES, QUICK, Process, StartNode, Trio, error_line, output, parsed, run
 from support.waiting import MAX_WAIT, until
 
 

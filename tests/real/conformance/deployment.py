@@ -267,12 +267,12 @@ class EtcdServer(Server):
 class PostgresServer(Server):
     def start(self):
         # Imported here, because the quick tests run without the drivers.
-        databases = pytest.importorskip("real.transactions.databases")
+        databases = pytest.importorskip("support.databases")
         if databases.INITDB is None:
             pytest.skip(databases.MISSING)
         port = self.enter_context(databases.Postgres(template=databases.template())).port
         if self.entry.backend == "pgbouncer":
-            pooler = pytest.importorskip("real.transactions.pgbouncer")
+            pooler = pytest.importorskip("support.pgbouncer")
             if pooler.PGBOUNCER is None:
                 pytest.skip(pooler.PGBOUNCER_MISSING)
             port = self.enter_context(pooler.PgBouncer(port)).port

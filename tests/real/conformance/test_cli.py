@@ -18,8 +18,8 @@ from coord._features.jobs.once import records
 from coord._features.jobs.records import record_path
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from real.cli.harness import run
 from real.conformance.holds import catch_up, election_lock, enqueue, in_thread
+from support.command_line import run
 from support.waiting import MAX_WAIT, until
 
 pytestmark = [pytest.mark.only_on("node", "open", "worker", "helper", "connect"), pytest.mark.not_on("aio")]

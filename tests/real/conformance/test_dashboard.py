@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from coord._reporting import work_problems as work
-from real.mounting.viewer import Viewer, declare_failing_once
+from real.dashboard.viewer import Viewer, declare_failing_once
 from support.waiting import MAX_WAIT, until
 
 # A shared group would report the abandoned elections of earlier tests as problems.

@@ -12,7 +12,7 @@ import coord.aio
 from coord._features.jobs.records import record_path
 from coord._records.timetable import Timetable, period_key
 from real.conformance.holds import catch_up
-from real.schedules.outage import LONG_PERIOD
+from support.overdue_schedules import LONG_PERIOD
 from support.waiting import until
 
 COVERS = (coord.Job, coord.aio.AsyncJob)

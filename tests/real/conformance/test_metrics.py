@@ -1,4 +1,4 @@
-"""The metrics of a coordinator's own activity. Several processes of one machine: `tests/real/monitoring`."""
+"""The metrics of a coordinator's own activity. Several processes of one machine: `tests/real/metrics`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coord._features.jobs.once import records
 from real.conformance.deployment import OPTIONS
 from real.conformance.holds import enqueue, in_thread, sync, take
 from real.conformance.memory_database import Connection, Store
-from real.monitoring.exposition import WRITES, Page, await_values
+from support.exposition import WRITES, Page, await_values
 from support.waiting import MAX_WAIT, until
 
 ODD_NAME = 'say "hi"\n\\n {a="b"}, ü 漢\\'
@@ -40,7 +40,7 @@ class Metrics:
 
 @pytest.fixture
 def metrics(monkeypatch):
-    # Shortens the waits, except for a member in a helper process. tests/real/monitoring uses the real intervals.
+    # Shortens the waits, except for a member in a helper process. tests/real/metrics uses the real intervals.
     monkeypatch.setattr("coord.metrics.shared._DELAY_SECONDS", 0.02)
     monkeypatch.setattr("coord.metrics.shared._INTERVAL_SECONDS", 0.1)
     return Metrics()

@@ -11,7 +11,7 @@ import pytest
 import coord
 from coord._records.timetable import Timetable
 from real.conformance.holds import catch_up, sync
-from real.schedules.outage import LONG_PERIOD
+from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT, until
 
 

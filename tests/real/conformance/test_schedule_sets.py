@@ -12,8 +12,8 @@ import coord
 from coord._records.job_items import COMPLETED
 from coord._records.names import item_job
 from real.conformance.holds import sync
-from real.schedules.outage import LONG_PERIOD
-from real.schedules.sets import FUTURE, HOUR, PAST, await_empty, item_keys
+from support.overdue_schedules import LONG_PERIOD
+from support.schedule_sets import FUTURE, HOUR, PAST, await_empty, item_keys
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.ScheduleSet,)

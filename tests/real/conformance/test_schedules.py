@@ -14,7 +14,7 @@ import coord.aio
 from coord._features.jobs.once import records
 from coord._records.timetable import Timetable, period_key
 from real.conformance.holds import catch_up, sync
-from real.schedules.outage import LONG_PERIOD, key_after_outage
+from support.overdue_schedules import LONG_PERIOD, key_after_outage
 from support.waiting import MAX_WAIT, until
 
 COVERS = (coord.Job, coord.aio.AsyncJob)

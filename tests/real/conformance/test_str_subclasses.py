@@ -12,9 +12,9 @@ import coord
 from coord._consensus.security.permissions import TRANSACTIONS
 from coord._records.timetable import Timetable
 from coord.testing import Group
-from simulated.commits.databases import Database
 from support.public_parameters import parameters
 from support.shard_workers import Worker, short_delays  # noqa: F401
+from support.simulated_databases import Database
 from support.waiting import MAX_WAIT, until
 
 #: The parameters that the tests below cover.

@@ -27,7 +27,7 @@ from coord._platform import logs
 from coord._platform.dns import DnsAnswer
 from coord.cli.checks import ERROR, PASSED, WARNING, MemberSetup, check_file_system
 from coord.cli.dns_check import check_dns
-from real.cli.harness import STEADY, Process, run
+from support.command_line import STEADY, Process, run
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -23,9 +23,9 @@ from coord._consensus.storage.directory import read_identity
 from coord._consensus.storage.files import OsFiles
 from coord._consensus.storage.retirement import PREVIOUS
 from coord._consensus.storage.seen_group import has_seen_group
-from real.cli.harness import error_line, run
 from real.elastic.fleet import python_environment
 from real.health.hosts import get
+from support.command_line import error_line, run
 from support.ports import free_port
 from support.waiting import until
 

@@ -21,8 +21,8 @@ from coord._consensus.machine.lock_table import EPOCH_SHIFT
 from coord._features.jobs.once import records
 from coord._features.jobs.records import NEWEST
 from coord._platform.clock import clock
-from simulated.api.holds import take
 from support.etcd_servers import Etcd, Server, program, soon
+from support.holds import take
 from support.node_group import QUICK, STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -11,9 +11,9 @@ import pytest
 import coord
 from coord._backends.etcd import kv
 from coord._backends.etcd.layout import Layout
-from real.frameworks.green_libraries import available
-from simulated.api.holds import take
+from real.contrib.green_libraries import available
 from support.etcd_servers import soon
+from support.holds import take
 from support.node_group import QUICK
 from support.pages import output
 from support.waiting import MAX_WAIT, until

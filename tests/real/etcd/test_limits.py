@@ -14,8 +14,8 @@ import coord
 from coord._backends.etcd import kv
 from coord._backends.etcd.layout import Layout
 from coord._platform.clock import clock
-from simulated.api.holds import take
 from support.etcd_servers import Etcd, soon
+from support.holds import take
 from support.node_group import STEADY
 from support.pages import blocks, forked_output, read
 from support.waiting import MAX_WAIT, until

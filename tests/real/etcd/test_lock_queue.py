@@ -11,8 +11,8 @@ from coord._backends.etcd import kv
 from coord._backends.etcd.feed import WatchFeed
 from coord._backends.etcd.layout import Layout, to_json
 from coord._backends.etcd.lock_state import WAITING, LockClaim
-from simulated.api.holds import take
 from support.etcd_servers import soon
+from support.holds import take
 from support.waiting import MAX_WAIT, until
 
 LENGTH = 40

@@ -13,9 +13,9 @@ from coord._backends.etcd import kv
 from coord._backends.etcd.address import parse
 from coord._backends.etcd.gateway import Gateway
 from coord._platform.clock import clock
-from simulated.api.holds import take
 from support.certificates import certificate
 from support.etcd_servers import Etcd, Server, program, soon
+from support.holds import take
 from support.pages import output
 from support.waiting import MAX_WAIT, until
 

@@ -22,10 +22,10 @@ from coord._backends.etcd.layout import Layout
 from coord._records.job_summary import record_path
 from coord._records.timetable import period_key
 from coord.cli import move_etcd
-from real.cli.harness import error_line, run, run_forked
-from real.schedules.sets import check_items, store_items
+from support.command_line import error_line, run, run_forked
 from support.etcd_servers import Etcd, soon
 from support.node_group import STEADY
+from support.schedule_sets import check_items, store_items
 from support.waiting import MAX_WAIT, until
 
 _names = itertools.count()

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from http.client import HTTPException
 from pathlib import Path
 
-from real.cli.harness import environment, run
+from support.command_line import environment, run
 from support.fork_server import ForkedProcess
 from support.ports import free_port
 from support.waiting import MAX_WAIT

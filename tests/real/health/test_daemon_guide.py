@@ -11,9 +11,9 @@ import sys
 import pytest
 
 import coord
-from real.cli.harness import parsed, run
 from real.health.daemon_programs import PAGE, PROGRAM, PROGRAMS
 from real.health.hosts import SECRET, Processes, get
+from support.command_line import parsed, run
 from support.node_group import STEADY
 from support.pages import blocks, read
 from support.ports import free_port

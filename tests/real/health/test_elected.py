@@ -10,7 +10,7 @@ import pytest
 import coord
 from coord.metrics import http
 from real.health.hosts import Processes, get
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.postgres_fixtures import postgres_template  # noqa: F401

@@ -5,7 +5,7 @@ import pytest
 import coord
 from coord._consensus.security.keys import generate
 from coord._member.clients import queries
-from real.cli.harness import run
+from support.command_line import run
 from support.node_group import STEADY
 from support.ports import free_addresses
 

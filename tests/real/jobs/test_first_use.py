@@ -13,7 +13,7 @@ import coord
 import coord.aio
 from coord._platform import logs
 from coord.testing import in_memory
-from real.schedules.outage import LONG_PERIOD
+from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT
 
 

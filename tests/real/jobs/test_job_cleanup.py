@@ -13,7 +13,7 @@ import coord
 import coord.aio
 from coord._features.jobs import cleanup as job_cleanup
 from coord._features.jobs.once import records
-from real.cli.harness import run
+from support.command_line import run
 
 SMALL = coord.Options(max_keys=32)
 PERIODS = [f"{number:02}" for number in range(35)]

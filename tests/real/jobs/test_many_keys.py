@@ -12,7 +12,7 @@ from coord._consensus.machine import job_selection
 from coord._features.calls.caller import caller_of
 from coord._features.jobs import cleanup, listing
 from coord._features.jobs.store import CoordinatorStore
-from real.cli.harness import parsed, run
+from support.command_line import parsed, run
 from support.node_group import STEADY
 from support.waiting import until
 

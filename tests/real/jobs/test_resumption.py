@@ -1,4 +1,4 @@
-"""Runs whose lease lapses, with real threads and tasks. `simulated/scheduling/test_outages.py` has the other rules."""
+"""Runs whose lease lapses, with real threads and tasks. `simulated/jobs/test_outages.py` has the other rules."""
 
 import asyncio
 import contextvars
@@ -14,7 +14,7 @@ from coord._features.calls.caller import caller_of
 from coord._features.jobs import resumption
 from coord._features.jobs.invocation import JobInvocation
 from coord._records.job_keys import ended_paths
-from real.cli.harness import output
+from support.command_line import output
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -22,13 +22,13 @@ pytest.importorskip("flask")
 pytest.importorskip("gunicorn")
 
 import coord
-from real.cli.harness import run
 from real.elastic.fleet import request
-from real.frameworks.server import Server, environment
 from real.k8s.guide import CONTAINER, EXAMPLE, STATEFUL_CONTAINER, variables_of
+from support.command_line import run
 from support.etcd_servers import Etcd
 from support.ports import free_port
 from support.postgres_fixtures import postgres, postgres_template  # noqa: F401
+from support.server import Server, environment
 from support.slow import slow
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 

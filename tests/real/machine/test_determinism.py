@@ -21,10 +21,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import coord
+from pure.machine import replay
 from pure.machine.comparison import digest_of_runs
-from pure.properties import replay
-from pure.properties.history_strategies import histories
-from pure.properties.replay import Entries, account, encode
+from pure.machine.history_strategies import histories
+from pure.machine.replay import Entries, account, encode
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 

@@ -1,4 +1,4 @@
-"""Forks at different moments, and lists the file descriptors of each child. `real.opening.fork_scenarios` runs these."""
+"""Forks at different moments, and lists the file descriptors of each child. `fork_scenarios.py` runs these."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from real.processes.harness import MemberProcess
+from support.member_processes import MemberProcess
 from support.waiting import until
 
 #: Small log segments, because a takeover reads the whole newest segment. Long timeouts, so that a busy machine ends no

@@ -1,4 +1,4 @@
-"""Shared by the scenarios that fork. `real.opening.fork_scenarios` runs each in a process and a directory of its own."""
+"""Shared by the scenarios that fork. `fork_scenarios.py` runs each in a process and a directory of its own."""
 
 from __future__ import annotations
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from coord._platform.clock import clock
-from real.cli.harness import Process, output, parsed, run
 from real.cli.holding import Journal, LeaseProxy, is_gone
 from real.opening.harness import SMALL, ManyProcesses
+from support.command_line import Process, output, parsed, run
 from support.waiting import MAX_WAIT, until
 
 #: Short leases, for tests that wait for one to expire, and election timeouts to match.

@@ -11,8 +11,8 @@ import pytest
 
 import coord
 from coord.transports import socket_paths
-from real.cli.harness import output
 from real.opening.fixtures import SMALL, Opener
+from support.command_line import output
 from support.waiting import MAX_WAIT, until
 
 

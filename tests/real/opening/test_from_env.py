@@ -20,9 +20,9 @@ from coord._features.calls.caller import caller_of
 from coord._features.coordinator import backend_of
 from coord.environment import command_variables
 from coord.testing import in_memory
-from real.cli.harness import STEADY, Process, environment, error_line, output, run
 from real.opening.fixtures import SECRET, start_member
 from support.checkout import ROOT, TESTS
+from support.command_line import STEADY, Process, environment, error_line, output, run
 from support.etcd_servers import Etcd
 from support.node_group import QUICK
 from support.ports import free_addresses, free_port

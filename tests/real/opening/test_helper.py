@@ -25,10 +25,10 @@ from coord._backends.member_config import MemberConfig
 from coord._consensus.security.keys import Keys
 from coord._platform import gil, spawn
 from coord._platform.processes import open_process, this_process
-from real.cli.harness import Process
 from real.opening.fixtures import Opener
 from real.opening.harness import SMALL, ManyProcesses
 from real.opening.helper_processes import gone
+from support.command_line import Process
 from support.waiting import MAX_WAIT, until
 
 

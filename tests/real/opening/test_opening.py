@@ -26,8 +26,8 @@ from coord._client.loop import Loop
 from coord._platform.clock import clock
 from coord.opening import Opened
 from coord.transports import socket_paths
-from real.cli.harness import output
 from real.opening.fixtures import SMALL, Opener
+from support.command_line import output
 from support.waiting import MAX_WAIT, until
 
 #: How often a member starts and stops.

@@ -19,7 +19,7 @@ import coord
 from coord._platform.clock import clock
 from real.opening.campaign import run, table
 from real.opening.harness import SMALL, HostProcess, ManyProcesses
-from real.processes.harness import MemberGone
+from support.member_processes import MemberGone
 from support.ports import free_addresses
 from support.waiting import until
 

@@ -24,7 +24,7 @@ from coord._member.clients.dead_owners import _Neighbour, _read_dead_member
 from coord._member.replica import member_of
 from coord._platform.clock import clock
 from coord._platform.processes import this_process
-from real.cli.harness import run_forked
+from support.command_line import run_forked
 from support.ports import free_addresses
 from support.waiting import MAX_WAIT, until
 

@@ -1,4 +1,4 @@
-"""A `coord.open` worker that executes JSON requests, like `real.processes.member`."""
+"""A `coord.open` worker that executes JSON requests, like `support.member_program`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 
 import coord
 from coord.opening import Opened
-from real.processes.member import Served, say, serve
+from support.member_program import Served, say, serve
 
 #: A forked child exits after this long, even if the test fails.
 _CHILD_SECONDS = 120

@@ -22,7 +22,7 @@ from real.campaigns.parent import call_all
 from real.postgres.campaign_checks import check_locks, check_writes
 from real.postgres.campaign_harness import LARGE_VALUES, Deployment
 from real.postgres.campaign_scenarios import SCENARIOS, add_worker, recover
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 from support.releases import PREVIOUS
 
 HEAD = ("scenario", "faults", "holds", "writes", "lost by the database", "violations")

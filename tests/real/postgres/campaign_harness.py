@@ -11,11 +11,11 @@ from pathlib import Path
 
 from coord._platform.clock import clock
 from real.campaigns.parent import ScriptProcess
-from real.transactions.databases import dsn, program
-from real.transactions.pgbouncer import PgBouncer
-from real.transactions.proxy import Proxy
-from real.transactions.standby import Standby
+from support.databases import dsn, program
+from support.pgbouncer import PgBouncer
+from support.postgres_proxy import Proxy
 from support.releases import RELEASE_0_4, unpack
+from support.standby import Standby
 from support.waiting import MAX_WAIT, until
 
 #: The size of a large value in bytes, and the options that permit it.

@@ -14,7 +14,7 @@ from coord._platform.clock import clock
 from real.campaigns.parent import call_all
 from real.postgres.campaign_harness import GRANT_WAIT, LARGE
 from real.postgres.campaign_servers import SmallDiskPostgres, SteppedPostgres
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 from support.waiting import MAX_WAIT, until
 
 HOUR = 3600

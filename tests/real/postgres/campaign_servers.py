@@ -10,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 from support.waiting import MAX_WAIT
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)

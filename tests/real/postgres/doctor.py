@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from real.cli.harness import run
+from support.command_line import run
 
 
 def findings(*arguments):

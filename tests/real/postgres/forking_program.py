@@ -5,7 +5,7 @@ import sys
 from contextlib import suppress
 
 import coord
-from real.transactions import databases
+from support import databases
 from support.waiting import MAX_WAIT, until
 
 here = coord.from_env()

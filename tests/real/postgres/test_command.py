@@ -13,10 +13,10 @@ import psycopg
 import pytest
 
 from coord.cli.main import main
-from real.cli.harness import Process, environment, error_line, output, parsed, run, run_forked
 from real.postgres.doctor import findings
-from real.transactions.databases import program
-from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
+from support.command_line import Process, environment, error_line, output, parsed, run, run_forked
+from support.databases import program
+from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
 from support.waiting import MAX_WAIT, until
 

@@ -13,7 +13,7 @@ from coord._backends.postgres import sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Fetch, Part, Read, RowId, Save
-from real.transactions import databases
+from support import databases
 from support.waiting import MAX_WAIT, until
 
 REQUESTS = {

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from real.frameworks.server import Server, run
 from support.checkout import TESTS
+from support.server import Server, run
 from support.slow import slow_after
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from coord._backends.postgres import direct
-from real.cli.harness import run
+from support.command_line import run
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT
 

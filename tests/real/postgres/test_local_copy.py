@@ -18,7 +18,7 @@ import coord
 import coord.aio
 from coord._backends.postgres.monitoring import PostgresReader
 from coord._features.calls.caller import caller_of
-from real.monitoring.exposition import Page, await_values
+from support.exposition import Page, await_values
 from support.ports import free_port
 from support.tcp_proxy import TcpProxy
 from support.waiting import MAX_WAIT, until

@@ -23,11 +23,11 @@ from coord._backends.postgres.address import parse
 from coord._features.calls import outage_monitor
 from coord._platform import logs
 from coord._process.coordinators import start_threads
-from real.transactions import databases
-from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
-from real.transactions.standby import Standby
+from support import databases
 from support.certificates import certificate
+from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING, PgBouncer
 from support.ports import free_port
+from support.standby import Standby
 from support.waiting import MAX_WAIT, until
 
 PASSWORD = "hunter2 p@ss/'\\%,ü"

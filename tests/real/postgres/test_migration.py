@@ -21,9 +21,9 @@ from coord._consensus.machine.transaction_table import COMMITTED, Decision
 from coord._features.calls.caller import caller_of
 from coord._member.epoch import epoch_at
 from coord.cli.snapshot import read_file, write_file
-from real.cli.harness import Process, error_line, output, parsed, run_forked
-from real.cli.harness import run as run_command
 from support.checkout import ROOT
+from support.command_line import Process, error_line, output, parsed, run_forked
+from support.command_line import run as run_command
 from support.releases import RELEASE_0_3, unpack
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 

@@ -19,9 +19,9 @@ from coord._backends.control.client import ControlClient
 from coord._backends.postgres.direct import Database
 from coord._features.elections.campaign import Campaign
 from coord.cli.move_postgres import PostgresTarget
-from real.cli.harness import error_line, parsed, run, run_forked, run_process
-from real.schedules.sets import check_items, store_items
+from support.command_line import error_line, parsed, run, run_forked, run_process
 from support.node_group import STEADY
+from support.schedule_sets import check_items, store_items
 from support.waiting import MAX_WAIT, until
 
 

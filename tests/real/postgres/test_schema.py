@@ -15,9 +15,9 @@ import coord
 from coord._backends.postgres import schema, sql
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
-from real.cli.harness import output
 from real.postgres.doctor import findings
-from real.transactions.databases import Postgres, program
+from support.command_line import output
+from support.databases import Postgres, program
 from support.releases import RELEASE_0_4, unpack
 from support.waiting import MAX_WAIT, until
 

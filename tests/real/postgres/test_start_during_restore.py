@@ -8,7 +8,7 @@ import pytest
 import coord
 from coord._backends.postgres.address import parse
 from coord._backends.postgres.login import log_in
-from real.transactions.databases import program
+from support.databases import program
 from support.waiting import MAX_WAIT
 
 

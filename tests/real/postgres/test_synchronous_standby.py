@@ -14,7 +14,7 @@ from coord._backends.postgres.address import parse
 from coord._backends.postgres.direct import Database
 from coord._backends.postgres.link import Read, RowId
 from real.postgres.doctor import findings
-from real.transactions.standby import Standby
+from support.standby import Standby
 from support.waiting import LONG_WAIT, until
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"

@@ -8,7 +8,7 @@ import pytest
 
 from real.postgres.campaign_harness import Deployment
 from real.postgres.campaign_servers import FAKETIME, FAKETIME_MISSING, SteppedPostgres
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ import tempfile
 
 import pytest
 
-from real.campaigns.faults.network import Namespaces, namespaces_allowed
 from real.campaigns.faults.proxy import Link, Proxy
 from real.promises.journal import NEW, OLD, WITNESS
-from real.transactions import databases
+from support import databases
 from support.etcd_servers import Etcd
+from support.namespaces import Namespaces, namespaces_allowed
 
 
 class _Backend:

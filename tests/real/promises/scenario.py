@@ -9,10 +9,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import coord
-from real.cli import harness
 from real.promises import checker
 from real.promises.journal import NEVER, NEW, OLD, Journal
 from real.promises.kinds import JOBS, KINDS
+from support import command_line
 from support.checkout import search_path
 from support.waiting import MAX_WAIT
 
@@ -75,7 +75,7 @@ class Scenario(ExitStack):
     def command(self, *arguments):
         """Run an operator's command on the new host, until it succeeds. Returns its output."""
         deadline = time.monotonic() + MAX_WAIT
-        while (result := harness.run(*arguments, **self.backend.variables(NEW))).returncode:
+        while (result := command_line.run(*arguments, **self.backend.variables(NEW))).returncode:
             if time.monotonic() > deadline:
                 raise Stalled(f"coord {' '.join(arguments)} keeps failing: {result.stderr}")
             time.sleep(0.5)
@@ -104,7 +104,7 @@ class Scenario(ExitStack):
                     host,
                     *self.kinds,
                 ],
-                env=harness.environment(**variables),
+                env=command_line.environment(**variables),
                 cwd=directory,
                 stdin=subprocess.PIPE,
                 stdout=log,

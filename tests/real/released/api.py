@@ -33,8 +33,8 @@ import coord.contrib.dashboard
 import coord.contrib.flask
 import coord.metrics.http
 import coord.testing.plugin
-from real.cli.harness import environment, run
 from real.released.comparison import broken, merged
+from support.command_line import environment, run
 from support.waiting import LONG_WAIT, MAX_WAIT
 
 RECORD = Path(__file__).resolve().parent / "stored/api.json"

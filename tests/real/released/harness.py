@@ -14,8 +14,8 @@ from subprocess import PIPE
 
 import pytest
 
-from real.campaigns.faults.network import Namespaces, namespaces_allowed
-from real.cli.harness import environment, run
+from support.command_line import environment, run
+from support.namespaces import Namespaces, namespaces_allowed
 from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 STORED = Path(__file__).with_name("stored")

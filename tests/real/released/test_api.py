@@ -6,8 +6,8 @@ from importlib.util import find_spec
 
 import pytest
 
-from real.cli.harness import environment
 from support.checkout import search_path
+from support.command_line import environment
 from support.waiting import LONG_WAIT
 
 

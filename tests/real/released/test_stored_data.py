@@ -329,7 +329,7 @@ def restore(group, name, started=None):
 
     started: the SQL for the server's start time. With it, the rows look as if this server had written them.
     """
-    databases = pytest.importorskip("real.transactions.databases")
+    databases = pytest.importorskip("support.databases")
     url = group.enter_context(Servers()).postgresql
     script = lzma.decompress((STORED / f"{name}.sql.xz").read_bytes())
     if started:

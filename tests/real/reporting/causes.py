@@ -23,7 +23,7 @@ from coord._features.calls.caller import caller_of
 from coord._member.replica import member_of
 from real.reporting.full_stores import refusing_writes
 from real.reporting.sites import EMBEDDED, OPTIONS, RARELY, fail, set_thresholds
-from real.transactions import databases
+from support import databases
 from support.etcd_servers import Etcd
 from support.node_group import Group
 from support.ports import free_port

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import coord
-from real.cli.harness import run
+from support.command_line import run
 from support.node_group import STEADY
 from support.waiting import MAX_WAIT, until
 

@@ -8,9 +8,9 @@ from prometheus_client import CollectorRegistry, generate_latest
 from coord._features.calls.caller import caller_of
 from coord._features.jobs.listing import records_of
 from coord._features.jobs.store import CoordinatorStore
-from real.monitoring.exposition import Page, await_values
-from real.mounting.viewer import Viewer, patient_actions  # noqa: F401
+from real.dashboard.viewer import Viewer, patient_actions  # noqa: F401
 from real.reporting.sites import BACKENDS, ETCD, fail, set_thresholds
+from support.exposition import Page, await_values
 from support.waiting import until
 
 #: The series on which `CoordJobsFail` fires.

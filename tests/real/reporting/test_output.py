@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from real.mounting.viewer import Viewer, patient_actions  # noqa: F401
+from real.dashboard.viewer import Viewer, patient_actions  # noqa: F401
 from real.reporting import normalize
 from real.reporting.eventful import populate
 from real.reporting.sites import BACKENDS, EMBEDDED, set_thresholds

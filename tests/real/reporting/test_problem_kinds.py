@@ -15,7 +15,7 @@ import pytest
 
 import coord
 from coord._reporting.problem_kinds import KINDS, MEMBER_KINDS
-from real.mounting.viewer import patient_actions  # noqa: F401
+from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.reporting import causes
 from real.reporting.sites import BACKENDS, EMBEDDED, ETCD, POSTGRESQL
 from support.waiting import LONG_WAIT, until

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import coord
-from real.mounting.viewer import patient_actions  # noqa: F401
+from real.dashboard.viewer import patient_actions  # noqa: F401
 from real.reporting import causes
 from real.reporting.full_stores import refusing_writes
 from real.reporting.sites import EMBEDDED, ETCD, POSTGRESQL, set_thresholds

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import coord
-from real.frameworks.server import environment
 from real.health import daemon_programs as daemon
 from real.repository import deployment_commands as deployment
 from support.pages import ROOT, blocks, read, shell_variables
 from support.ports import free_port
+from support.server import environment
 from support.waiting import LONG_WAIT, until
 
 

@@ -167,7 +167,7 @@ def test_every_write_is_on_the_disks_of_a_majority_before_it_is_answered() -> No
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="redis-server is not installed")
 @pytest.mark.slow
 def test_one_host_is_compared_with_redis_and_postgresql(tmp_path: Path) -> None:
-    databases = pytest.importorskip("real.transactions.databases")
+    databases = pytest.importorskip("support.databases")
     if databases.INITDB is None:
         pytest.skip(databases.MISSING)
     (tmp_path / "data").mkdir()

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.frameworks.server import Server
 from real.repository.deployment_commands import (
     GUNICORN,
     LOCAL_COMMANDS,
@@ -26,6 +25,7 @@ from real.repository.deployment_commands import (
 )
 from support.pages import ROOT, blocks, read, run_shell
 from support.ports import free_port
+from support.server import Server
 from support.waiting import MAX_WAIT, until
 
 MAIN, DJANGO_JOBS, DJANGO, FLASK, FACTORY, TASKS = blocks(PAGE.replace('"0 2 * * *", tz="Europe/Berlin"', "1"))

@@ -25,8 +25,8 @@ from coord.cli.commands import build_parser
 from coord.cli.main import main
 from coord.cli.settings import add_arguments, settings_of
 from coord.transports.zeromq import REASONS
-from real.frameworks.server import environment, run
 from support.pages import PAGES, ROOT, blocks, forked_output, read
+from support.server import environment, run
 from support.waiting import until
 
 #: The expected output of each page's code blocks, run in order as one program.
@@ -58,7 +58,7 @@ idle
 #: Pages whose code needs extra setup, and the module that tests each of them.
 ELSEWHERE = {
     "daemon": "health/test_daemon_guide.py",
-    "fixed-machines": "frameworks/machines.py",
+    "fixed-machines": "contrib/machines.py",
     "deployment": "repository/test_deployment_guide.py",
     "etcd": "etcd/test_limits.py",
     "fencing": "fencing/test_guards.py",

@@ -16,7 +16,7 @@ from dataclasses import replace
 import pytest
 
 from real.repository.printed_programs import PROGRAMS, WORKER, Database, Running, ThreeHosts
-from real.transactions.databases import Postgres
+from support.databases import Postgres
 from support.postgres_fixtures import postgres_template  # noqa: F401
 
 #: Longer than a session and its grace period.

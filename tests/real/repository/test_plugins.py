@@ -50,7 +50,7 @@ def test_a_logged_traceback_is_shown():
 
 
 def collected(*options: str) -> list[str]:
-    paths = ("tests/pure/test_errors.py", "tests/real/processes", "tests/real/conformance/test_health.py")
+    paths = ("tests/pure/test_errors.py", "tests/real/member", "tests/real/conformance/test_health.py")
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--assert=plain", "-p", "no:cacheprovider"]
     output = subprocess.check_output([*command, *options, *paths], cwd=ROOT, text=True, timeout=LONG_WAIT)
     return [line for line in output.splitlines() if "::" in line]

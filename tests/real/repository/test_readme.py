@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import coord
-from real.monitoring.exposition import fetch
+from support.exposition import fetch
 from support.pages import DOCS, PAGES, ROOT, blocks, read, shell_variables, without_load_warnings
 from support.ports import free_port
 from support.waiting import until

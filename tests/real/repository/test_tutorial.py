@@ -21,8 +21,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import coord
 from coord.metrics.alerts import ALERTS
-from real.monitoring.exposition import fetch
-from real.monitoring.prometheus import PROGRAM
+from real.metrics.prometheus import PROGRAM
+from support.exposition import fetch
 from support.pages import ROOT, blocks, read, shell_variables
 from support.ports import free_port
 from support.waiting import LONG_WAIT, until

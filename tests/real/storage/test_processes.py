@@ -13,8 +13,8 @@ import pytest
 
 from coord._consensus.storage.files import OsFiles
 from coord.errors import IdentityError
-from pure.storage.builders import appended, batch, open_data, open_storage, put
 from support.fork_server import ForkedProcess
+from support.storage_builders import appended, batch, open_data, open_storage, put
 
 #: Newer Pythons warn of a fork with threads about, which other tests may have left; the children here only use files.
 MAY_FORK = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -22,7 +22,7 @@ MAY_FORK = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 HOLDER = """
 import sys
 from coord._consensus.storage.files import OsFiles
-from pure.storage.builders import open_data
+from support.storage_builders import open_data
 directory = open_data(OsFiles(), sys.argv[1])
 print("held", flush=True)
 sys.stdin.read()
@@ -31,7 +31,7 @@ sys.stdin.read()
 WRITER = """
 import sys, threading
 from coord._consensus.storage.files import OsFiles
-from pure.storage.builders import appended, open_storage, put, voted
+from support.storage_builders import appended, open_storage, put, voted
 storage = open_storage(OsFiles(), sys.argv[1], segment_bytes=20_000, fsync=sys.argv[2])
 recovered = storage.recover()
 last = recovered.batches[-1].last if recovered.batches else 0

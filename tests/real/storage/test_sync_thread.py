@@ -18,7 +18,7 @@ from coord._consensus.storage.records import MARK
 from coord._consensus.storage.recovery import read_log
 from coord._consensus.storage.wal import WriteAheadLog
 from coord.errors import IdentityError
-from pure.storage.builders import appended, batch, open_storage, put, take_snapshot
+from support.storage_builders import appended, batch, open_storage, put, take_snapshot
 from support.storage_state import segment_count
 from support.waiting import MAX_WAIT
 

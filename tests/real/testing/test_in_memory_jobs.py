@@ -12,7 +12,7 @@ import pytest
 import coord
 import coord.aio
 from coord.testing import in_memory, skip_retry_delays
-from real.schedules.outage import LONG_PERIOD
+from support.overdue_schedules import LONG_PERIOD
 from support.waiting import MAX_WAIT
 
 

@@ -11,8 +11,8 @@ import coord.aio
 from coord._records.job_keys import retry_path
 from coord._records.names import item_job
 from coord.testing import in_memory, skip_retry_delays
-from real.schedules.outage import LONG_PERIOD
-from real.schedules.sets import HOUR, PAST, item_keys
+from support.overdue_schedules import LONG_PERIOD
+from support.schedule_sets import HOUR, PAST, item_keys
 
 
 def test_a_triggered_failure_and_its_retry(tmp_path):

@@ -8,12 +8,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from real.transactions.databases import DRIVERS, INITDB, MISSING
 from real.transactions.full_matrix import run_matrix
 from real.transactions.latency import compare
 from real.transactions.matrix import SETUPS
 from real.transactions.measurements import measure
-from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
+from support.databases import DRIVERS, INITDB, MISSING
+from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
 FAULTS = list(dict.fromkeys(fault for faults in SETUPS.values() for fault in faults))
 

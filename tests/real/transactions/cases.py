@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from real.transactions import databases
-from real.transactions.databases import write
+from support import databases
+from support.databases import write
 
 #: The drivers as test parameters. By default, psycopg2 and marker mode are each tested, but not their combination.
 POSTGRESQL_CASES = ["psycopg", "psycopg2", "psycopg-marker", pytest.param("psycopg2-marker", marks=pytest.mark.slow)]

@@ -7,10 +7,10 @@ import secrets
 import pytest
 
 import coord
-from real.transactions import databases
 from real.transactions.cases import POSTGRESQL_CASES, Database
-from real.transactions.standby import Standby
+from support import databases
 from support.postgres_fixtures import pgbouncer, postgres, postgres_template  # noqa: F401
+from support.standby import Standby
 
 
 @pytest.fixture

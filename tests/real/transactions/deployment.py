@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 
-from real.transactions.databases import Postgres, template
-from real.transactions.pgbouncer import PgBouncer
-from real.transactions.proxy import Proxy
-from real.transactions.standby import Standby
+from support.databases import Postgres, template
+from support.pgbouncer import PgBouncer
+from support.postgres_proxy import Proxy
+from support.standby import Standby
 
 
 class Deployment(ExitStack):

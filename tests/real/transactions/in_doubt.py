@@ -10,7 +10,7 @@ import coord
 import coord.aio
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from real.transactions.databases import write
+from support.databases import write
 
 
 def leave_in_doubt(here, database, key, hold=None):

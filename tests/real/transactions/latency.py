@@ -14,7 +14,7 @@ from tempfile import mkdtemp
 from benchmarks.__main__ import say
 from benchmarks.overhead import export, format_change, interleave, print_row, start_hosts
 from benchmarks.processes import ROOT, temporary_directory
-from real.transactions.databases import DRIVERS, NAMES, Postgres, make_sqlite
+from support.databases import DRIVERS, NAMES, Postgres, make_sqlite
 
 #: A driver, and whether the transaction also writes a key. Without a key it ends in a plain commit of the database.
 CASES = {**{driver: (driver, True) for driver in DRIVERS}, "psycopg, plain commit": ("psycopg", False)}

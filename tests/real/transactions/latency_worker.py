@@ -7,7 +7,7 @@ import time
 from functools import partial
 
 from benchmarks import overhead_worker
-from real.transactions.databases import DRIVERS, connect, write
+from support.databases import DRIVERS, connect, write
 
 
 class Worker(overhead_worker.Worker):

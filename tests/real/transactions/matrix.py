@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 import coord
 from coord._consensus.security.keys import generate
-from real.processes.harness import Group, MemberProcess
-from real.transactions.databases import DRIVERS, connect, make_sqlite, read
 from real.transactions.deployment import Deployment
-from real.transactions.proxy import Proxy
+from support.databases import DRIVERS, connect, make_sqlite, read
+from support.member_processes import Group, MemberProcess
+from support.postgres_proxy import Proxy
 from support.waiting import MAX_WAIT, until
 
 GRACE = 2.0

@@ -10,8 +10,8 @@ from contextlib import ExitStack, closing
 from functools import partial
 
 import coord
-from real.processes.harness import Group
-from real.transactions.databases import DRIVERS, Postgres, connect, make_sqlite, write
+from support.databases import DRIVERS, Postgres, connect, make_sqlite, write
+from support.member_processes import Group
 
 ROUNDS = 1000
 

@@ -12,7 +12,7 @@ import pytest
 import coord
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from real.transactions.databases import connect
+from support.databases import connect
 
 #: The steps that reach the server in both modes. "block" is the application's code.
 _STEPS = ("identity", "tpc_begin", "block", "tpc_prepare", "tpc_commit", "tpc_rollback")

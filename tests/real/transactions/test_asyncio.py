@@ -24,8 +24,8 @@ from coord._process.coordinators.serving import KitMode
 from coord.aio.resources import wait_on
 from coord.testing import check_participant
 from coord.testing.participants import HookedParticipant
-from real.transactions import databases
 from real.transactions.async_drivers import asyncpg_dsn, engine_of, read, write
+from support import databases
 from support.waiting import MAX_WAIT, until
 
 drivers = pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])

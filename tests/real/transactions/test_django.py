@@ -19,8 +19,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionHandler
 
 import coord
-from real.transactions.databases import make_sqlite, read, run, write
 from real.transactions.outages import at_every_step, disconnect, transact_with_outage
+from support.databases import make_sqlite, read, run, write
 from support.waiting import MAX_WAIT
 
 POOL = {"pool": {"min_size": 1, "max_size": 1}}

@@ -19,7 +19,7 @@ from coord._features.transactions import pools
 from coord._features.transactions.participants import asyncpg_driver, django, sqlalchemy
 from coord._features.transactions.participants.adapt import adapt
 from coord.errors import ConfigurationError
-from real.transactions.databases import dsn
+from support.databases import dsn
 from support.internals import relies_on
 from support.waiting import MAX_WAIT
 

@@ -18,11 +18,11 @@ import coord.aio
 from coord._features.calls.remote_view import RemoteView
 from coord._platform import logs
 from real.transactions.cases import on, on_postgres, transact
-from real.transactions.databases import connect, make_sqlite, run, write
 from real.transactions.engines import engine_of
 from real.transactions.in_doubt import Row, leave_in_doubt
-from simulated.commits.databases import Database
+from support.databases import connect, make_sqlite, run, write
 from support.fork_server import run_forked
+from support.simulated_databases import Database
 from support.waiting import MAX_WAIT
 
 

@@ -19,9 +19,9 @@ from sqlalchemy import orm
 
 import coord
 import coord.aio
-from real.cli.harness import error_line, output, parsed
-from real.transactions.databases import dsn
 from real.transactions.in_doubt import Row, leave_in_doubt
+from support.command_line import error_line, output, parsed
+from support.databases import dsn
 from support.waiting import MAX_WAIT, until
 
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)

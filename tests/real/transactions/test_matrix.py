@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from real.transactions.databases import INITDB, MISSING
 from real.transactions.matrix import Harness
-from real.transactions.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
+from support.databases import INITDB, MISSING
+from support.pgbouncer import PGBOUNCER, PGBOUNCER_MISSING
 
 SAMPLE = {
     ("psycopg", "direct"): [

@@ -20,8 +20,8 @@ import coord
 import coord.aio
 from coord._features.transactions.participants.base import BestEffort
 from real.transactions.async_drivers import asyncpg_dsn, engine_of
-from real.transactions.databases import connect
-from simulated.commits.databases import Database
+from support.databases import connect
+from support.simulated_databases import Database
 
 MODES = [None, "prepare", "marker", "best effort"]
 PREPARES, MARKS, BEST_EFFORT = {None, "prepare", "marker"}, {None, "marker"}, {"best effort"}

@@ -15,8 +15,8 @@ from coord._features.transactions.participants.postgresql_prepare import Prepare
 from coord._features.transactions.participants.sqlite import SQLite
 from coord.testing import check_participant
 from real.transactions.cases import SQLITE_MODES, on, on_postgres, transact
-from real.transactions.databases import Postgres, connect, dsn, make_sqlite, read, run, write
-from simulated.commits.databases import Database
+from support.databases import Postgres, connect, dsn, make_sqlite, read, run, write
+from support.simulated_databases import Database
 
 SQLITE_MODES += [{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12))
 

@@ -13,7 +13,7 @@ from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
 from coord._platform import logs
 from real.transactions.cases import on, transact
-from real.transactions.databases import dsn, run, write
+from support.databases import dsn, run, write
 from support.waiting import MAX_WAIT, until
 
 pytestmark = on("psycopg-marker", "psycopg2-marker")

@@ -10,8 +10,8 @@ import pytest
 import coord
 from coord._features.transactions.participants.adapt import adapt
 from real.transactions.cases import transact
-from real.transactions.databases import DRIVERS, connect, read, run
-from real.transactions.standby import Standby
+from support.databases import DRIVERS, connect, read, run
+from support.standby import Standby
 from support.waiting import until
 
 on_postgres = pytest.mark.parametrize("driver", [driver for driver in DRIVERS if driver != "sqlite"])

@@ -13,9 +13,9 @@ import coord.aio
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
 from real.transactions.cases import on, on_postgres, transact
-from real.transactions.databases import Postgres, connect, dsn, read, run, write
-from real.transactions.pgbouncer import PgBouncer
-from real.transactions.proxy import Proxy
+from support.databases import Postgres, connect, dsn, read, run, write
+from support.pgbouncer import PgBouncer
+from support.postgres_proxy import Proxy
 from support.waiting import until
 
 SETTINGS = "SELECT name || '=' || setting FROM pg_settings UNION ALL SELECT current_user"

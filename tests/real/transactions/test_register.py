@@ -20,8 +20,8 @@ from coord._features.transactions import pools
 from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.resource import Resource
 from coord.testing.participants import HookedParticipant
-from real.transactions.databases import connect, dsn, read, write
-from real.transactions.standby import Standby
+from support.databases import connect, dsn, read, write
+from support.standby import Standby
 from support.waiting import MAX_WAIT, until
 
 

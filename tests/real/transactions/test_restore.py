@@ -16,12 +16,12 @@ from coord._features.transactions.participants.adapt import adapt
 from coord._features.transactions.participants.base import FORMAT_ID
 from coord._features.transactions.records import TransactionRecords
 from coord.testing.participants import HookedParticipant
-from real.cli.harness import error_line, output, parsed
-from real.cli.harness import run as command
 from real.cli.recovered_groups import saved_file
-from real.transactions.databases import run, write
 from real.transactions.in_doubt import leave_in_doubt
-from simulated.commits.databases import Database
+from support.command_line import error_line, output, parsed
+from support.command_line import run as command
+from support.databases import run, write
+from support.simulated_databases import Database
 from support.waiting import MAX_WAIT, until
 
 OPTIONS = coord.Options(default_timeout=MAX_WAIT, transaction_grace=0.4)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from real.transactions.databases import dsn, run, write
+from support.databases import dsn, run, write
 from support.waiting import MAX_WAIT, until
 
 

@@ -12,10 +12,10 @@ import coord
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
 from real.transactions.cases import Database, on, on_postgres
-from real.transactions.databases import make_sqlite
 from real.transactions.engines import engine_of
 from real.transactions.in_doubt import Row
 from real.transactions.outages import at_every_step, disconnect, transact_with_outage
+from support.databases import make_sqlite
 
 
 def transact(here, session, key, mode=None, then=lambda: None):

@@ -15,9 +15,9 @@ from sqlalchemy import orm
 import coord
 import coord.aio
 from real.transactions.cases import SQLITE_MODES, transact
-from real.transactions.databases import make_sqlite, run, write
 from real.transactions.in_doubt import Row
-from simulated.commits.databases import Database
+from support.databases import make_sqlite, run, write
+from support.simulated_databases import Database
 
 DUPLICATE = "INSERT OR ROLLBACK INTO rows VALUES ('first')"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from real.frameworks.server import Server
 from real.transactions.async_drivers import url
 from support.checkout import ROOT
+from support.server import Server
 from support.waiting import until
 
 

@@ -15,8 +15,8 @@ from coord._consensus.machine import commands
 from coord._features.transactions.commit import Commit
 from coord._features.transactions.participants.adapt import adapt
 from coord.testing.participants import HookedParticipant
-from real.processes import member
-from real.transactions.databases import connect, write
+from support import member_program
+from support.databases import connect, write
 from support.waiting import MAX_WAIT
 
 
@@ -114,8 +114,8 @@ def main():
     # With "auto", load could move the member to a helper process, which the faults would miss.
     here = coord.open(**settings, keys=keys, options=options, mode="thread")
     worker = Recoverer(here, settings["name"], driver, place, modes) if place else Committer(here, driver, modes)
-    member.say(started=os.getpid())
-    member.serve(worker)
+    member_program.say(started=os.getpid())
+    member_program.serve(worker)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Like `real.processes.member`, but also reports protocol versions. `PYTHONPATH` selects the release."""
+"""Like `support.member_program`, but also reports protocol versions. `PYTHONPATH` selects the release."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ import coord
 from coord._consensus.machine import commands
 from coord._consensus.machine.values import encode_value
 from coord._consensus.wire import version
-from real.processes import member
+from support import member_program
 
 
-class Served(member.Served):
+class Served(member_program.Served):
     """Adds operations for upgrade tests. After `stop`, calls raise Unavailable, so that clients try another member."""
 
     def put(self, key: str, value: Any, timeout: float | None = None, ttl: float | None = None) -> int:
@@ -71,10 +71,10 @@ def main() -> None:
     try:
         node = coord.Node(**settings, options=options, registry=None).start()
     except coord.CoordError as error:
-        member.say(error=type(error).__name__, text=str(error))
+        member_program.say(error=type(error).__name__, text=str(error))
         return
-    member.say(started=os.getpid())
-    member.serve(Served(node))
+    member_program.say(started=os.getpid())
+    member_program.serve(Served(node))
 
 
 if __name__ == "__main__":

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from real.processes.harness import Group, MemberProcess
-from real.processes.history import History
+from real.member.history import History
+from support.member_processes import Group, MemberProcess
 from support.safety import check_states
 from support.waiting import until
 

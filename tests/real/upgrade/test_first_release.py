@@ -8,10 +8,10 @@ from contextlib import closing
 import pytest
 
 import coord
-from real.processes.harness import Group
-from real.processes.history import History
-from real.processes.workload import Workload
+from real.member.history import History
+from real.member.workload import Workload
 from real.upgrade.mixed_groups import WRITES, check_end, use
+from support.member_processes import Group
 from support.waiting import MAX_WAIT
 
 

@@ -11,11 +11,11 @@ import pytest
 import coord
 from coord._consensus.machine.replies import BAD_COMMAND, OK
 from coord._consensus.wire.version import NEWEST
-from real.processes.harness import Group
-from real.processes.history import History
-from real.processes.workload import Workload
+from real.member.history import History
+from real.member.workload import Workload
 from real.upgrade.mixed_groups import WRITES, Mixed, advertises, check_end, cluster_versions, install, use, wait_for
 from real.upgrade.release import NEXT, OPERATION, make_next
+from support.member_processes import Group
 from support.safety import check_states
 
 

@@ -20,7 +20,7 @@ from coord._member.seed_list import DnsSeedList
 from simulated.elastic.checkers import Violation
 from simulated.elastic.scenarios import SCENARIOS, Run
 from simulated.elastic.simulation import EPOCH_START, Stuck
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 _TWO_GROUPS, _SHRINKING, _FALLING = "two groups", "shrinking quorum", "falling token"
 

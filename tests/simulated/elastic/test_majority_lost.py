@@ -20,7 +20,7 @@ from coord._member.elastic.recovery import Recovery
 from coord._member.elastic.survivor_scan import SurvivorScan
 from coord.testing.disk import DATA
 from simulated.elastic.simulation import ElasticSimulation, Pod
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 from support.slow import slow
 
 #: Long enough for a recovery to happen, if anything allows it.

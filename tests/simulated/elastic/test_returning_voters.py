@@ -11,7 +11,7 @@ from coord._member.elastic.restart_check import RestartCheck
 from coord._member.elastic.survivor_scan import SurvivorScan
 from coord._reporting.member_problems import member_problems
 from simulated.elastic.simulation import OPTIONS, ElasticSimulation, Pod
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 #: Simulated seconds for one election timeout and the election.
 ELECTION = OPTIONS.election_timeout[1] + 0.3

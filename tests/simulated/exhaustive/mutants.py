@@ -12,7 +12,7 @@ from typing import Any
 from coord._consensus.raft import election, follower, follower_commit, leader, membership_changes, quorum
 from coord._consensus.raft.core import Core
 from simulated.exhaustive.scope import INSTANT, REAL, SLOW, Scope, disk_of
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 
 @dataclass(frozen=True)

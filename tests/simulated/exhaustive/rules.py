@@ -1,6 +1,6 @@
 """Invariants that involve several members, and the history that is needed to check them.
 
-`simulated.exhaustive.iteration` checks the invariants of a single member: its term and commit index never decrease, it sends only
+`iteration.py` checks the invariants of a single member: its term and commit index never decrease, it sends only
 what is durable, and it votes once per term.
 """
 

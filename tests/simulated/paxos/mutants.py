@@ -14,7 +14,7 @@ from coord._consensus.paxos.scans import Pages, Rescan
 from simulated.paxos import scenarios
 from simulated.paxos.checker import Violation
 from simulated.paxos.schedules import registers, three_phase
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 _OTHER_EPOCH = "epoch != context.roster.epoch"
 #: The scenario or random schedule that catches each mutant, followed by the fields of its edits.

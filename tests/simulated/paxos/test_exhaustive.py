@@ -14,7 +14,7 @@ from coord._consensus.machine import roster
 from coord._consensus.paxos import synod
 from coord._consensus.paxos import three_phase as rules
 from coord._consensus.paxos.three_phase import ABORT, COMMIT, FIRST, NO, YES, ParticipantState
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 SITES = (0, 1, 2)
 BALLOTS = (FIRST, synod.ballot_of(1, 1, 1), synod.ballot_of(2, 2, 1))

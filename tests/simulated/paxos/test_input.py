@@ -11,9 +11,9 @@ from coord._consensus.paxos.operations import COLLECT, GET, INCREMENT, LIST, SET
 from coord._consensus.security.permissions import parse_permissions
 from pure.golden.text_form import agrees, from_text, to_text
 from pure.machine.applying import spoiled
-from pure.storage.builders import PATH, fresh_storage
 from simulated.paxos.harness import Cluster
 from simulated.paxos.schedules import Worker
+from support.storage_builders import PATH, fresh_storage
 
 
 def scenario(deliver):

@@ -12,7 +12,7 @@ from coord._backends.postgres.row_clock import RowClock
 from coord._backends.postgres.state import LogState
 from coord._member import epoch
 from simulated.postgres.memory_database import Database
-from simulated.simulation.rewrite import Edit
+from support.rewrite import Edit
 
 
 class Mutant(NamedTuple):

@@ -11,7 +11,7 @@ from simulated.postgres.invariants import Violation
 from simulated.postgres.random_faults import RandomRun, is_mixed
 from simulated.postgres.scripted_recoveries import MIXED_SCENARIOS, SCENARIOS
 from simulated.postgres.virtual_group import Group
-from simulated.simulation.rewrite import rewritten
+from support.rewrite import rewritten
 
 #: The seeds with and without workers of 0.4.0.
 MIXED_SEEDS = list(filter(is_mixed, range(90)))

@@ -17,7 +17,7 @@ from coord._client.lock_request import GRANTED
 from coord._consensus.machine import commands, replies, state_snapshot
 from simulated.postgres.invariants import Violation, require
 from simulated.postgres.virtual_group import Group
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 SCENARIOS = []
 MUTANTS = []

@@ -12,8 +12,8 @@ from coord._consensus.wire import peer_codec
 from coord.testing.hardware import Hardware
 from coord.testing.network import NetworkConditions
 from simulated.simulation.knobs import NEVER, Knobs, draw
-from simulated.simulation.rewrite import Edit, rewritten
 from simulated.simulation.simulator import RECOVERY_TIMEOUTS, GroupSimulation
+from support.rewrite import Edit, rewritten
 
 
 def as_drawn(knobs: Knobs) -> None:

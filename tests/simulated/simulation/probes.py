@@ -47,7 +47,7 @@ from coord._member.membership_requests import MembershipRequests
 from coord._member.peer_monitor import PeerMonitor
 from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 #: (name, where, function, the statement it stands before).
 _PLACES: list[tuple[str, Any, str, str]] = [

@@ -24,9 +24,9 @@ from simulated.simulation.caught import Catch
 from simulated.simulation.mutant_search import BROKEN, MISSED, SearchResult, checker_of, search, summary
 from simulated.simulation.mutants import MUTANTS, applied
 from simulated.simulation.mutation import Mutant, as_drawn
-from simulated.simulation.rewrite import Edit, rewritten
 from simulated.simulation.simulator import Stuck
 from simulated.simulation.truth import Violation
+from support.rewrite import Edit, rewritten
 
 #: Guards against dropping a table of mutants by accident.
 _MUTANTS_MIN = 225

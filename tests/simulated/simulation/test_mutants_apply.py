@@ -7,14 +7,14 @@ import pytest
 
 from simulated.exhaustive.mutants import applied as applied_to_search
 from simulated.paxos.mutants import edits_of
-from simulated.simulation.rewrite import Edit, rewritten
 from simulated.storage.mutants import applied as applied_to_storage
 from support.checkout import TESTS
+from support.rewrite import Edit, rewritten
 
 #: For each module that has `MUTANTS`, a function that applies one row of that table.
 TABLES = {
-    "simulated.api.test_ttl": lambda row: rewritten([Edit(*row[1:])]),
-    "simulated.commits.mutants": lambda edit: rewritten([edit]),
+    "simulated.locks.test_ttl": lambda row: rewritten([Edit(*row[1:])]),
+    "simulated.transactions.mutants": lambda edit: rewritten([edit]),
     "simulated.elastic.mutants": lambda mutant: rewritten([mutant.edit]),
     "simulated.elastic.test_majority_lost": lambda row: rewritten([row[0]]),
     "simulated.elastic.test_returning_voters": lambda row: rewritten([row[0]]),
@@ -24,12 +24,12 @@ TABLES = {
     "simulated.paxos.test_exhaustive": lambda edit: rewritten([edit]),
     "simulated.postgres.backend_mutants": lambda mutant: rewritten([mutant.edit]),
     "simulated.postgres.test_database_cost": lambda row: rewritten([row.values[1]]),
-    "simulated.remote.test_reads": lambda row: rewritten([row[2]]),
-    "simulated.remote.test_steady_load": lambda edit: rewritten([edit]),
+    "simulated.client.test_reads": lambda row: rewritten([row[2]]),
+    "simulated.client.test_steady_load": lambda edit: rewritten([edit]),
     "simulated.simulation.mutants": lambda mutant: rewritten(mutant.edits),
     "simulated.storage.mutants": applied_to_storage,
-    "simulated.unsynced.test_lock_shortcut": lambda edit: rewritten([edit]),
-    "simulated.unsynced.test_unsynced_locks": lambda row: rewritten([row[0]]),
+    "simulated.member.test_lock_shortcut": lambda edit: rewritten([edit]),
+    "simulated.member.test_unsynced_locks": lambda row: rewritten([row[0]]),
 }
 
 

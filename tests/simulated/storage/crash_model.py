@@ -13,7 +13,7 @@ from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.files import Files
 from coord._consensus.storage.snapshots import snapshot_name
 from coord.errors import CoordError
-from pure.storage.builders import PATH, content_of, meta_of
+from support.storage_builders import PATH, content_of, meta_of
 
 
 class Lost(AssertionError):

@@ -16,12 +16,12 @@ from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.base import Recovered
 from coord._consensus.storage.disk import DiskStorage
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import batch, open_storage, take_snapshot
 from simulated.storage.crash_disk import CrashDisk, Seen
 from simulated.storage.crash_model import Found, Lost, Promises, look, newest_snapshot
 from simulated.storage.crash_model import ModelState as ModelState
 from simulated.storage.crash_workload import CHANGING, Workload, mint_from
 from support.disk_faults import crash_states, crash_subsets
+from support.storage_builders import batch, open_storage, take_snapshot
 
 
 @dataclass(frozen=True)

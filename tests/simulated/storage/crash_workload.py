@@ -16,10 +16,10 @@ from coord._consensus.raft.batch import Batch
 from coord._consensus.raft.messages import HardState, Persist
 from coord._consensus.storage.directory import DataDirectory
 from coord._consensus.storage.disk import DiskStorage
-from pure.storage.builders import batch, content_of, meta_of
 from simulated.storage.crash_disk import CrashDisk
 from simulated.storage.crash_model import ModelState, Promises, found, kept_on, open_with
 from support.disk_faults import crash_subsets
+from support.storage_builders import batch, content_of, meta_of
 
 SIZES = (0, 20, 20, 20, 90, 200, 700)
 #: The workload goes on with at most so many bytes of the log after its newest snapshot: longer ones show nothing more.

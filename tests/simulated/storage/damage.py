@@ -14,10 +14,10 @@ from coord._consensus.storage.records import (
     read_segment_header,
 )
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
 from simulated.storage.crash_model import Found, ModelState, look
 from simulated.storage.crash_workload import mint_from
 from support.disk_faults import crash_subsets
+from support.storage_builders import PATH, appended, batch, fresh_storage, put, take_snapshot, voted
 
 
 @dataclass

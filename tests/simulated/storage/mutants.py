@@ -14,7 +14,7 @@ from coord._consensus.storage import directory, records, recovery
 from coord._consensus.storage.disk import DiskStorage
 from coord._consensus.storage.snapshots import SnapshotFile, SnapshotStore
 from coord._consensus.storage.wal import WriteAheadLog
-from simulated.simulation.rewrite import Edit, rewritten
+from support.rewrite import Edit, rewritten
 
 
 @dataclass(frozen=True)

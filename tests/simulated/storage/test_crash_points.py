@@ -14,11 +14,11 @@ import pytest
 
 from coord._consensus.storage.files import OsFiles
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH
 from simulated.storage.crash_model import Found, Lost, look
 from simulated.storage.crash_runner import Counts, CrashRunner, Thoroughness
 from simulated.storage.crash_workload import mint_from
 from simulated.storage.mutants import MUTANTS, Mutant, applied
+from support.storage_builders import PATH
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 #: The seed and segment size of the workload that catches every mutant.

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 import pytest
 
 from coord.testing.memory_disk import MemoryDisk
-from pure.storage.builders import PATH
 from simulated.storage.damage import Made, directory, is_state, start
 from support.disk_faults import truncate
+from support.storage_builders import PATH
 
 ALL = os.environ.get("COORD_CRASH_POINTS") == "all"
 

@@ -15,7 +15,7 @@ from functools import partial
 from real.campaigns.command import Runner
 from real.campaigns.deployed.campaign import run
 from real.campaigns.deployed.injection import FAULTS
-from real.campaigns.faults.network import namespaces_allowed
+from support.namespaces import namespaces_allowed
 
 
 def main() -> int:

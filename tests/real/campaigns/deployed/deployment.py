@@ -24,8 +24,8 @@ from coord._platform.clock import clock
 from real.campaigns.deployed import progress, service
 from real.campaigns.deployed.progress import Statuses
 from real.campaigns.faults.clients import PREFIX
-from real.campaigns.faults.network import Namespaces
 from support.checkout import search_path
+from support.namespaces import Namespaces
 from support.waiting import MAX_WAIT
 
 #: The member runs in the master (as with `gunicorn --preload`), in a worker, and in a worker's helper process.

@@ -18,7 +18,7 @@ from coord._platform.clock import clock
 from real.campaigns.deployed.deployment import CLIENTS, HELPER, HOSTS, MEMBERS, PRELOADED, SLOTS, THREAD, Deployment
 from real.campaigns.deployed.service import OPTIONS
 from real.campaigns.deployed.workload import STEADY_SECONDS
-from real.campaigns.faults.network import Way
+from support.namespaces import Way
 from support.waiting import MAX_WAIT
 
 

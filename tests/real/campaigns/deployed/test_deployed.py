@@ -9,7 +9,7 @@ import pytest
 from real.campaigns.deployed import injection
 from real.campaigns.deployed.campaign import run
 from real.campaigns.deployed.injection import FAULTS
-from real.campaigns.faults.network import namespaces_allowed
+from support.namespaces import namespaces_allowed
 
 # The load fills two cores, and its writes do not slow down when the group does. With a fifth of that CPU time, no read
 # meets its timeout. Linux also shares the CPU equally among sessions, so the four hosts would starve other tests.

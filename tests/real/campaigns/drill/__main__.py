@@ -16,8 +16,8 @@ import tempfile
 from pathlib import Path
 
 from real.campaigns.drill.injections import FAULTS
-from real.campaigns.faults.network import namespaces_allowed
 from support.checkout import ROOT, search_path
+from support.namespaces import namespaces_allowed
 
 #: All processes of the round end with the supervisor. The directory is a mount point until then.
 _ROUND = """unshare --pid --fork --kill-child --mount-proc --net --ipc --cgroup "$@" &

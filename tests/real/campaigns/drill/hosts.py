@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from real.campaigns.faults.network import Namespaces
+from support.namespaces import Namespaces
 from support.waiting import until
 
 ORDERS = {f"orders/{number}": f"invoice-{number}" for number in range(3)}

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from real.campaigns.drill.hosts import create_hosts
 from real.campaigns.drill.injections import choose
-from real.campaigns.faults.network import Namespaces
 from real.k8s.isolation import protect_machine
+from support.namespaces import Namespaces
 
 
 def main(directory: str, number: str, seed: str, minutes: str) -> None:

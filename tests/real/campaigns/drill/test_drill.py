@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from real.campaigns.drill.injections import FAULTS, choose
-from real.campaigns.faults.network import namespaces_allowed
 from support.checkout import TESTS
+from support.namespaces import namespaces_allowed
 from support.waiting import until
 
 SHELL_REPAIRS = {

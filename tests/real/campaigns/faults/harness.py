@@ -13,10 +13,10 @@ from typing import Any
 import coord
 from coord._platform.clock import clock
 from real.campaigns.faults.checker import Alone
-from real.campaigns.faults.network import Namespaces, Network, Plain, Proxies
 from real.campaigns.faults.record import Recorded, read_records
 from real.campaigns.parent import call_all
-from real.processes.harness import Group, MemberGone, MemberProcess
+from support.member_processes import Group, MemberGone, MemberProcess
+from support.namespaces import Namespaces, Network, Plain, Proxies
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 

@@ -1,4 +1,4 @@
-"""A member process like `real.processes.member`, with its own clients and a disk that fails on demand."""
+"""A member process like `support.member_program`, with its own clients and a disk that fails on demand."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from real.campaigns.child import run_child
 from real.campaigns.faults.clients import Clients
 from real.campaigns.faults.disk import FaultyDisk
 from real.campaigns.faults.record import Recorder
-from real.processes.member import Served
+from support.member_program import Served
 
 
 class FaultyMember(MemberBackend):

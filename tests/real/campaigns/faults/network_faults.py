@@ -7,8 +7,8 @@ from typing import Any
 
 from coord._platform.clock import clock
 from real.campaigns.faults.harness import DEFAULTS, QUICK, SMALL, Harness
-from real.campaigns.faults.network import Namespaces, Proxies
 from real.campaigns.faults.scenarios import scenario
+from support.namespaces import Namespaces, Proxies
 
 FIVE: Any = {"members": "abcde", "pace": 0.02, "writers": 1, "readers": 1}
 #: Twice the longest election timeout of QUICK.

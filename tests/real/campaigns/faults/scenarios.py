@@ -16,8 +16,8 @@ from coord._platform.clock import clock
 from real.campaigns.faults import checker, second_opinion
 from real.campaigns.faults.checker import Alone
 from real.campaigns.faults.harness import QUICK, Harness, Measured, measure
-from real.campaigns.faults.network import namespaces_allowed
 from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
+from support.namespaces import namespaces_allowed
 
 #: Checks of what need not come up in every run: watches that no snapshot interrupted, conflicts.
 MAY_BE_FEW = {"watched too", "conflicts"}

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from real.campaigns.faults.disk import FaultyDisk, cut_power, flip_byte, written_bytes
-from real.campaigns.faults.network import Network, Proxies
 from real.campaigns.faults.proxy import Link, Proxy
 from real.campaigns.faults.record import OK, UNKNOWN, Recorder, read_records
+from support.namespaces import Network, Proxies
 from support.waiting import MAX_WAIT
 
 

@@ -19,7 +19,7 @@ from typing import Any
 from coord._consensus.security.keys import generate
 from real.campaigns.measuring import percentile
 from real.campaigns.parent import ScriptProcess
-from real.processes.harness import Group, MemberProcess
+from support.member_processes import Group, MemberProcess
 from support.waiting import MAX_WAIT
 
 PROCESS = Path(__file__).with_name("process.py")

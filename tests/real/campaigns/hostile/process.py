@@ -1,4 +1,4 @@
-"""A member or a legitimate client with keys, in its own process, controlled over pipes like `real.processes.member`."""
+"""A member or a legitimate client with keys, in its own process. It is controlled like `support.member_program`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 import coord
 from coord._platform.clock import clock
 from real.campaigns.child import run_child
-from real.processes.member import Served
+from support.member_program import Served
 
 #: What most systems allow a process.
 DESCRIPTORS = 1024

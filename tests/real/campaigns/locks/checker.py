@@ -1,6 +1,6 @@
 """Checks a lock, and the file that it protects, after its contenders were killed, paused or partitioned.
 
-The log defines the order of events (`real.campaigns.locks.truth`). The file and the contenders' records are compared with
+The log defines the order of events (`truth.py`). The file and the contenders' records are compared with
 it. Each `check_*` function raises AssertionError at a violation, and returns the number of items that it checked. Times
 are compared only where their order is causal. Durations are returned for the caller to assess.
 """

@@ -17,7 +17,7 @@ from real.campaigns.locks.harness import LockHarness
 from real.campaigns.locks.truth import replay
 from real.campaigns.measuring import percentile
 from real.campaigns.parent import call_all
-from real.processes.harness import MemberProcess
+from support.member_processes import MemberProcess
 
 #: `acquire(timeout=1)` returns within so many seconds.
 TIMEOUT, PUNCTUAL = 1.0, 1.1

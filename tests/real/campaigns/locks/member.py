@@ -1,4 +1,4 @@
-"""A member process like `real.processes.member`, whose threads contend for a lock or run a measurement."""
+"""A member process like `support.member_program`, whose threads contend for a lock or run a measurement."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from real.campaigns.child import run_child
 from real.campaigns.faults.member import keep_to_proxies
 from real.campaigns.faults.record import Recorder
 from real.campaigns.locks.contenders import LOCK, Contenders
-from real.processes.member import Served
+from support.member_program import Served
 
 
 class LockServed(Served):

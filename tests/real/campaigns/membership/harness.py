@@ -12,10 +12,10 @@ from typing import Any
 import coord
 from coord._platform.clock import clock
 from real.campaigns.faults.harness import HANGS_SECONDS, FaultMember, Harness
-from real.campaigns.faults.network import Plain
 from real.campaigns.measuring import cpu_seconds, resident_bytes
 from real.campaigns.parent import ScriptProcess
-from real.processes.harness import MemberGone, MemberProcess
+from support.member_processes import MemberGone, MemberProcess
+from support.namespaces import Plain
 from support.ports import free_addresses
 from support.safety import check_states
 from support.waiting import MAX_WAIT

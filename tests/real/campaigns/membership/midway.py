@@ -9,7 +9,7 @@ from typing import Any
 import coord
 from real.campaigns.membership.campaign import OPTIONS, Campaign
 from real.campaigns.membership.harness import MembershipHarness, error_of
-from real.processes.harness import MemberGone
+from support.member_processes import MemberGone
 from support.waiting import MAX_WAIT
 
 #: Beyond any election timeout of these groups.

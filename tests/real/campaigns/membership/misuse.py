@@ -20,7 +20,7 @@ from real.campaigns.faults.record import read_records
 from real.campaigns.membership import service
 from real.campaigns.membership.campaign import OPTIONS, Campaign, finish
 from real.campaigns.membership.harness import CALM, CampaignMember, MembershipHarness, error_of, named
-from real.processes.harness import MemberGone
+from support.member_processes import MemberGone
 from support.waiting import MAX_WAIT
 
 HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]

@@ -18,7 +18,7 @@ FULL = os.environ.get("COORD_FAULTS") == "all"
 CAMPAIGNS = [one for one in (*rolling.CAMPAIGNS, *midway.CAMPAIGNS) if one.quick or FULL]
 #: A test may take no longer.
 CROWD_SECONDS = 60.0
-#: By default, `tests/real/node/test_members.py` and the simulation cover membership changes.
+#: By default, `tests/real/member/test_members.py` and the simulation cover membership changes.
 slow_unless_full = (lambda test: test) if FULL else pytest.mark.slow
 
 

@@ -14,7 +14,7 @@ from coord._platform.clock import clock
 from real.campaigns.child import run_child
 from real.campaigns.faults.record import Recorder
 from real.campaigns.membership.load import ClientLoad
-from real.processes.member import Served
+from support.member_program import Served
 
 #: What each client of a crowd watches: numbered values of one key.
 FEED = "feed/"

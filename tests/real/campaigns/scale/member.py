@@ -1,4 +1,4 @@
-"""A member process that times each iteration of its loop. It is controlled like `real.processes.member`."""
+"""A member process that times each iteration of its loop. It is controlled like `support.member_program`."""
 
 from __future__ import annotations
 

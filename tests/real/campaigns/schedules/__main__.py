@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from real.campaigns.command import Runner, table
 from real.campaigns.schedules import faults, journal
-from real.schedules.fleet import Event, Fleet
+from real.jobs.schedules.fleet import Event, Fleet
 from support.releases import PREVIOUS, RELEASE_0_3, unpack
 
 FAULTS: dict[str, Callable[[Fleet], list[Event]]] = {

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from coord import Options
 from real.campaigns.schedules.journal import EXPIRED, FAULT, KILLED, RECOVERED
-from real.schedules.fleet import Event, Fleet
+from real.jobs.schedules.fleet import Event, Fleet
 from support.waiting import until
 
 #: Periods to wait for another worker. A fault that hit a run by chance blocks the job, and is ended and tried again.

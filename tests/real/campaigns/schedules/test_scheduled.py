@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from real.campaigns.schedules import faults, journal
-from real.schedules.fleet import Fleet
+from real.jobs.schedules.fleet import Fleet
 from support.releases import RELEASE_0_3, unpack
 
 # If a helper process starts too slowly, a worker runs the member instead, and freezing that worker stalls the group.

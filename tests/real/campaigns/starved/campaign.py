@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import coord
 from coord._platform.clock import clock
-from real.processes.harness import Group
+from support.member_processes import Group
 
 #: Seconds between the client's writes, if the last one is acknowledged by then.
 _EVERY = 0.02

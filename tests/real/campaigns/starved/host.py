@@ -6,7 +6,7 @@ import ctypes
 import threading
 
 import coord
-from real.processes.member import Served, main
+from support.member_program import Served, main
 
 
 class Host(Served):

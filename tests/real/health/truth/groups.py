@@ -10,14 +10,14 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from real.campaigns.faults.network import Namespaces, namespaces_allowed
-from real.cli.harness import environment
 from real.health.hosts import SECRET, Processes, get
 from real.health.truth import machine
 from real.postgres.campaign_servers import SmallDiskPostgres
-from real.transactions import databases
+from support import databases
+from support.command_line import environment
 from support.etcd_servers import Etcd
 from support.fork_server import ForkedProcess
+from support.namespaces import Namespaces, namespaces_allowed
 from support.ports import free_port
 from support.waiting import until
 

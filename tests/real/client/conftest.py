@@ -1,0 +1,58 @@
+"""Clients of real groups over real sockets. Each is stopped at the end of its test."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import coord
+from real.client.group import ClientGroup
+from support.node_group import STEADY
+
+
+@pytest.fixture
+def directory() -> Iterator[str]:
+    """A directory with a short path: an ipc address has about a hundred bytes."""
+    with tempfile.TemporaryDirectory(prefix="coord") as path:
+        yield path
+
+
+@pytest.fixture
+def alone(directory: str) -> Iterator[coord.Client]:
+    """A client of a volatile group of one."""
+    address = f"ipc://{directory}/a"
+    with (
+        coord.Node("a", bind=address, peers={"a": address}, options=STEADY, registry=None),
+        coord.Client(address, name="node", options=STEADY) as client,
+    ):
+        yield client
+
+
+@pytest.fixture
+def cfg(alone: coord.Client) -> coord.ConfigMap:
+    """Its config map."""
+    return alone.config
+
+
+@pytest.fixture
+def make_clients(directory: str) -> Iterator[Callable[..., ClientGroup]]:
+    """Makes groups of three, started. Arguments: as for `node.group.Group`."""
+    made: list[ClientGroup] = []
+
+    def make(**arguments: Any) -> ClientGroup:
+        made.append(ClientGroup(directory, **arguments))
+        made[-1].start()
+        return made[-1]
+
+    yield make
+    for group in made:
+        group.close()
+
+
+@pytest.fixture
+def three(request: pytest.FixtureRequest, make_clients: Callable[..., ClientGroup]) -> ClientGroup:
+    """A started in-memory group of three. Parametrize it with `QUICK` if the test needs failure detection."""
+    return make_clients(options=getattr(request, "param", STEADY))

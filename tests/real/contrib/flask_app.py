@@ -1,0 +1,16 @@
+"""A Flask application that counts its requests."""
+
+from __future__ import annotations
+
+import os
+
+from flask import Flask
+
+from real.contrib.coordination import here
+
+app = Flask(__name__)
+
+
+@app.get("/")
+def count() -> dict[str, int]:
+    return {"pid": os.getpid(), "count": here.config.update("count", lambda count: count + 1, default=0)}

@@ -1,0 +1,8 @@
+"""The entry point for ASGI servers."""
+
+from starlette.applications import Starlette
+
+from coord.contrib import asgi
+from real.contrib.serving.application import PLUGINS, here
+
+app = asgi.Middleware(Starlette(), here) if PLUGINS else asgi.with_lifespan(Starlette(), here)

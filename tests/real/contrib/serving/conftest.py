@@ -1,0 +1,3 @@
+"""A directory whose path is short enough for Unix sockets."""
+
+from real.contrib.fixtures import directory  # noqa: F401

@@ -1,0 +1,251 @@
+"""The details of the plugins. test_servers.py runs them under the production servers."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+import coord
+import coord.aio
+from coord._features.calls.caller import caller_of
+from coord._features.coordinator import backend_of
+from coord._process import frameworks
+from coord._process.coordinators import serving
+from coord.contrib import asgi, wsgi
+from real.contrib.serving.declarations import declare
+from support.ports import free_port
+from support.server import Server
+from support.waiting import MAX_WAIT, until
+
+pytestmark = pytest.mark.newest
+
+
+@pytest.fixture
+def here(directory, monkeypatch):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.3)
+    here = coord.from_env(data_dir=directory / "data", registry=None)
+    yield here
+    here.stop()
+
+
+@pytest.fixture
+def outside_pytest(monkeypatch):
+    monkeypatch.setattr(frameworks, "is_pytest", False)
+
+
+@pytest.mark.parametrize("plugin", [wsgi.serve, asgi.lifespan])
+def test_a_plugin_rejects_a_coordinator_that_cannot_restart(plugin):
+    with pytest.raises(TypeError, match=r"Pass the result of coord\.from_env"):
+        plugin(coord.Node(registry=None))
+
+
+def test_a_test_that_imports_the_wsgi_module_does_not_serve(here, caplog):
+    ran = declare(here)
+    wsgi.serve(here)
+    here.config.get("key")
+    until(lambda: "No process serves" in caplog.text)
+    assert not ran
+
+
+def test_the_work_starts_after_the_rest_of_the_module(here, outside_pytest, directory, monkeypatch, caplog):
+    # An import that outlasts this limit may never end, so its work is reported.
+    monkeypatch.setattr("coord._process.coordinators.serving._STARTUP_SECONDS", 0.1)
+    (directory / "late_migration.py").write_text("import sys\nsys.load_application()\n")
+    monkeypatch.syspath_prepend(directory)
+    ran = declare(here)
+
+    def load_application():
+        wsgi.serve(here)
+        with here.lock("migration"):
+            until(lambda: "No process serves" in caplog.text)
+        assert not ran
+
+    monkeypatch.setattr(sys, "load_application", load_application, raising=False)
+    __import__("late_migration")
+    del sys.modules["late_migration"]
+    until(lambda: len(ran) == 3)
+
+
+def test_the_application_loads_while_the_group_is_down(outside_pytest, directory):
+    address = f"ipc://{directory}/member"
+    here = coord.from_env(endpoints=address, registry=None)
+    ran = declare(here)
+    wsgi.serve(here)
+    with coord.Node(bind=address, registry=None):
+        try:
+            until(lambda: len(ran) == 3)
+        finally:
+            here.stop()
+
+
+@pytest.mark.parametrize("make", [coord.aio.from_env, coord.aio.open])
+def test_the_work_runs_inside_the_own_lifespan_each_time(directory, make):
+    fastapi = pytest.importorskip("fastapi")
+    here, steps = make(data_dir=directory, registry=None), []
+
+    @asynccontextmanager
+    async def own(app):
+        async with here.election("leader").lead(timeout=MAX_WAIT):  # the hook would never give this up
+            steps.append("startup")
+        yield {"state": 1}
+        await here.config.put("stopped", True)
+        steps.append("shutdown")
+
+    @here.on_leader
+    async def lead(leadership):
+        steps.append("elected")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            steps.append("finished")
+
+    app = fastapi.FastAPI(lifespan=asgi.lifespan(here, own))
+
+    async def main():
+        async with app.router.lifespan_context(app) as state:
+            assert state == {"state": 1}
+            await asyncio.to_thread(until, lambda: "elected" in steps)
+
+    for _ in range(2):
+        asyncio.run(main())
+        assert steps == ["startup", "elected", "finished", "shutdown"]
+        steps.clear()
+
+
+def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
+    """Short tests with a TestClient do this."""
+    starter, backend, steps = caller_of(here).lifecycle, backend_of(here), []
+    begin_run, forget_run, reopen = backend.begin_run, backend.forget_run, starter.reopen
+
+    def slow_begin_run(timeout):
+        steps.append("starting")
+        until(lambda: "reopening" in steps)
+        try:
+            begin_run(timeout)
+        finally:
+            steps.append("ended")
+
+    monkeypatch.setattr("coord._process.startups.FINISH_SECONDS", 0.0)  # the first stop gives up waiting
+    monkeypatch.setattr(backend, "begin_run", slow_begin_run)
+    monkeypatch.setattr(backend, "forget_run", lambda forked: (steps.append("reset"), forget_run(forked)))
+    ran, lifespan = declare(here), asgi.lifespan(here)
+
+    async def main():
+        async with lifespan(None):
+            await asyncio.to_thread(until, lambda: "starting" in steps)
+        monkeypatch.setattr(starter, "reopen", lambda: (steps.append("reopening"), reopen()))
+        async with lifespan(None):
+            await asyncio.to_thread(until, lambda: len(ran) == 3)
+
+    asyncio.run(main())
+    assert steps[:4] == ["starting", "reopening", "ended", "reset"]
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_the_lifespan_keeps_the_event_handlers(here):
+    fastapi = pytest.importorskip("fastapi")
+    app, steps = fastapi.FastAPI(lifespan=asgi.lifespan(here)), []
+    app.on_event("startup")(lambda: steps.append("startup"))
+
+    @app.on_event("shutdown")
+    async def shutdown():
+        steps.append("shutdown")
+
+    async def main():
+        async with app.router.lifespan_context(app):
+            steps.append("running")
+
+    asyncio.run(main())
+    assert steps == ["startup", "running", "shutdown"]
+
+
+def test_flask_serves_from_the_first_real_request_on_an_unknown_server(here, outside_pytest, caplog):
+    flask = pytest.importorskip("flask")
+    from coord.contrib.flask import Coord
+
+    app, names = flask.Flask("shop"), []
+    Coord(here, app)
+    here.on_leader(lambda leadership: names.append(flask.current_app.name))
+    app.test_client().get("/")
+    here.config.get("key")
+    until(lambda: "No process serves" in caplog.text)
+    assert not names
+    app.test_client().get("/", environ_base={"SERVER_SOFTWARE": "waitress"})
+    until(lambda: names == ["shop"])
+
+
+FLASK = """
+import os, sys
+import flask, coord
+from coord.contrib.flask import Coord
+
+here, app = coord.from_env(data_dir=os.environ["DATA"]), flask.Flask(__name__)
+Coord(here, app)
+here.on_leader(lambda leadership: print("elected in", os.environ.get("WERKZEUG_RUN_MAIN"), flush=True))
+app.run(port=int(sys.argv[1]), debug=sys.argv[2] == "true")
+"""
+
+
+@pytest.mark.parametrize("reloads", ["true", "None"])
+def test_flask_serves_under_app_run_without_a_request(directory, reloads, monkeypatch):
+    pytest.importorskip("flask")
+    (directory / "shop.py").write_text(FLASK)
+    monkeypatch.chdir(directory)
+    with Server(directory, "shop", str(free_port()), reloads) as server:
+        until(lambda: "elected in" in server.log())
+        assert f"elected in {reloads}" in server.log()
+
+
+def test_celery_beat_leads_without_serving(here, caplog):
+    celery = pytest.importorskip("celery")
+    from coord.contrib.celery import LeaderScheduler
+
+    app, ran = celery.Celery("shop", set_as_current=False), declare(here)
+    app.conf.coordinator = here
+    beat = LeaderScheduler(app)
+    until(lambda: beat._leadership and "No process serves" in caplog.text)
+    beat.close()
+    assert not ran
+
+
+UWSGI = """
+import os, signal, sys
+import uwsgi
+import coord, coord.contrib.wsgi
+
+def say(*words):
+    os.write(1, f"{' '.join(map(str, words))}\\n".encode())
+
+uwsgi.post_fork_hook = lambda: say("own hook")
+here = coord.from_env(data_dir=os.environ["DATA"])
+try:
+    here.start()
+except coord.ConfigurationError as error:
+    say(error)
+with coord.open(data_dir=os.environ["DATA"]) as scoped:
+    scoped.config["migrated"] = True
+say("threads:", len(sys._current_frames()))
+here.on_leader(lambda leadership: say("blocked:", *(each.name for each in signal.pthread_sigmask(0, ()))))
+here.on_leader(lambda leadership: say("worker", uwsgi.worker_id(), "reads", here.config["migrated"]))
+coord.contrib.wsgi.serve(here)
+say("threads:", len(sys._current_frames()))
+application = print
+"""
+
+
+def test_a_uwsgi_master_without_fork_hooks_keeps_no_thread(directory, monkeypatch):
+    pytest.importorskip("pyuwsgi")
+    (directory / "shop.py").write_text(UWSGI)
+    monkeypatch.chdir(directory)
+    options = "--master", "--enable-threads", "--http-socket", "{socket}", "--module", "shop"
+    with Server(directory, "real.contrib.run_uwsgi", *options) as server:
+        until(lambda: "worker 1 reads True" in server.log() or "Traceback" in server.log())
+        log = server.log()
+    assert log.count("threads: 1\n") == 2, log
+    assert "Pass --py-call-uwsgi-fork-hooks or --lazy-apps" in log
+    assert "own hook" in log
+    assert "blocked: SIGHUP\n" in log  # uWSGI's handler would exit on this thread, and cut the work off
+    assert "worker 1 reads True" in log

@@ -1,0 +1,202 @@
+"""The overrides, the reports about work without a server, and the ways in which a process finishes."""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import coord
+from coord._features.calls.caller import caller_of
+from coord._process import frameworks, gunicorn
+from coord._process.coordinators import serving
+from real.contrib.serving.declarations import declare, script
+from support.waiting import until
+
+pytestmark = pytest.mark.newest
+
+
+@pytest.mark.parametrize(
+    ("argument", "variable", "serves"),
+    [(None, "", True), (False, "", False), (True, "0", False), (False, "1", True), (False, "auto", True)],
+)
+def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, variable, serves):
+    monkeypatch.setenv("COORD_SERVE", variable)
+    with coord.open(data_dir=directory, registry=None, serve=argument) as here:
+        here.on_leader(lambda leadership: None)
+        # It queues behind the first candidate, if that one campaigns.
+        other = here.election("leader")
+        try:
+            with other.lead(timeout=0):
+                assert not serves
+        except coord.LockTimeout:
+            assert serves
+
+
+def test_invalid_settings_are_rejected(directory, monkeypatch):
+    with pytest.raises(coord.ConfigurationError, match="serve='no'"):
+        coord.open(data_dir=directory, serve="no")
+    monkeypatch.setenv("COORD_SERVE", "maybe")
+    with pytest.raises(coord.ConfigurationError, match="COORD_SERVE='maybe'"):
+        coord.open(data_dir=directory)
+
+
+def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypatch, caplog):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
+    registry = CollectorRegistry()
+
+    def unserved():
+        samples = (sample for family in registry.collect() for sample in family.samples)
+        return sum(sample.value for sample in samples if sample.name == "coord_unserved_work")
+
+    with coord.open(data_dir=directory, registry=registry, serve=False) as script:
+        ran = declare(script)
+        until(lambda: "No process serves election 'leader', schedule 'job', shards 'items'" in caplog.text)
+        until(lambda: unserved() == 3)
+        assert script.leader_only("calls")(lambda: "still work")() == "still work"
+        with coord.open(data_dir=directory, registry=None) as worker:
+            served = declare(worker)
+            until(lambda: len(served) == 3 and unserved() == 0)
+    assert not ran
+
+
+def test_a_gunicorn_master_serves_only_until_a_worker_does(directory, monkeypatch):
+    monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
+    monkeypatch.setattr(serving, "_CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(gunicorn, "is_host", lambda: True)
+    monkeypatch.setattr(gunicorn, "instances", lambda _, name: [SimpleNamespace(WORKERS={1})] * (name == "Arbiter"))
+    with coord.open(data_dir=directory, registry=None, process="master") as master:
+        ran = declare(master)
+        until(lambda: len(ran) == 3)
+        term = master.election("leader").leader().token
+        time.sleep(2)  # it must not take itself for another server
+        assert master.election("leader").leader().token == term
+        with coord.open(data_dir=directory, registry=None, serve=True) as worker:
+            served = declare(worker)
+            until(lambda: len(served) == 3 and not caller_of(master).serving.active)
+
+
+def test_a_process_hands_its_work_over_when_it_stops_serving(directory, monkeypatch):
+    with coord.open(data_dir=directory, registry=None) as here:
+        ran = declare(here)
+        until(lambda: len(ran) == 3 and here.config.keys("coord/serving/"))
+        monkeypatch.setenv("COORD_SERVE", "0")
+        until(lambda: not here.config.keys("coord/serving/") and here.election("leader").leader() is None)
+        until(lambda: here.shards("items", count=1).owners() == {0: None})
+
+
+def test_a_pool_process_takes_work_that_only_it_declares(directory):
+    source = """
+import logging, multiprocessing, sys, threading
+import coord
+
+def task():
+    logging.basicConfig(stream=sys.stdout)
+    elected = threading.Event()
+    with coord.open(data_dir="data") as here:
+        here.on_leader(lambda leadership: elected.set())
+        print(elected.wait(60), flush=True)
+
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    pool.apply(task)
+"""
+    output = script(directory, source)
+    assert "now runs its background work, although it is a pool process" in output
+    assert "True" in output.split()
+
+
+@pytest.mark.parametrize("thread", ["", "thread"])
+def test_a_forked_child_finishes_its_work_after_its_own_threads(directory, thread):
+    source = """
+import multiprocessing, sys, threading, time
+import coord
+
+def child():
+    here, elected = coord.open(data_dir="data"), threading.Event()
+    here.on_leader(lambda leadership: (elected.set(), leadership.stopping.wait(), print("stopped", flush=True)))
+    elected.wait(60)
+    if sys.argv[1]:
+        threading.Thread(target=lambda: (time.sleep(0.5), here.config.put("a", 1), print("used", flush=True))).start()
+
+process = multiprocessing.get_context("fork").Process(target=child)
+process.start()
+process.join()
+"""
+    assert script(directory, source, thread).split() == ["used"] * bool(thread) + ["stopped"]
+
+
+def test_no_built_in_command_of_django_serves_except_runserver(monkeypatch):
+    django = pytest.importorskip("django")
+    pytest.importorskip("django.core.management")
+    commands = {path.stem for path in Path(django.__file__).parent.glob("**/management/commands/[a-z]*.py")}
+    assert {"migrate", "runserver"} < commands
+    monkeypatch.setenv("RUN_MAIN", "true")
+    for command in commands:
+        monkeypatch.setattr(sys, "argv", ["manage.py", command])
+        assert (frameworks.role() is None) == (command == "runserver"), command
+
+
+@pytest.mark.parametrize("voters", [None, 3])
+def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, voters):
+    address = f"ipc://{directory}/member"
+    elastic = {"bind": address, "seeds": [address], "voters": voters} if voters else {}
+    with coord.open("a", data_dir=directory / "data", registry=None, **elastic) as here:
+        # A real run would first have to wait until the new elastic group grants locks.
+        jobs = caller_of(here).jobs
+        jobs.threads["run"] = 0
+        jobs.executing.add(("once:slow", 0))
+        began = time.monotonic()
+        here.stop(timeout=1)
+        assert time.monotonic() - began >= 1
+    assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text
+
+
+DURING_IMPORT = """
+import importlib, sys, types
+from coord._client.loop import Loop
+from coord._platform import forks, green_threads
+from coord._process import exit_threads, frameworks, shutdown
+
+def inspect(frame, event, argument):
+    if frame.f_code.co_name != "<module>" or frame.f_globals.get("__name__") not in names:
+        return None
+    seen.add(frame.f_globals["__name__"])
+    assert frameworks.role() is None
+    assert frameworks._task_child() is None  # `role` hides its errors
+    assert not forks.is_multiprocessing_child()
+    assert not exit_threads.has_children()
+    assert not green_threads.is_gevent_patched()
+    assert not Loop.must_not_wait(types.SimpleNamespace(dispatcher=types.SimpleNamespace(thread=None)))
+    green_threads.on_this_hub(print)
+    shutdown._hook_into_child_exit()
+    return inspect
+
+seen = set()
+sys.settrace(inspect)
+for name in names:
+    importlib.import_module(name)
+print(*sorted(seen))
+"""
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "asyncio multiprocessing multiprocessing.process",
+        pytest.param("billiard.process celery.signals", marks=pytest.mark.slow),
+        pytest.param("gevent gevent.monkey", marks=pytest.mark.slow),
+    ],
+)
+def test_a_module_that_another_thread_is_importing_is_not_inspected(directory, names):
+    """Another thread may run at any line of an import. Flask's debugger imports multiprocessing after coord's start."""
+    pytest.importorskip(names.split()[-1])
+    assert script(directory, f"names = {names.split()}{DURING_IMPORT}").strip() == names
+
+
+def test_any_error_in_a_framework_only_hides_the_role(monkeypatch):
+    monkeypatch.setitem(sys.modules, "billiard.process", SimpleNamespace(current_process=lambda: 1 / 0))
+    assert frameworks.role() is None

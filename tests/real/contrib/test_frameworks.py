@@ -1,0 +1,41 @@
+"""Django and Flask: serving requests uses the coordinator, and importing the application starts nothing."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+import coord
+from support.server import Server, run
+
+pytestmark = pytest.mark.newest
+
+
+@pytest.mark.slow
+def test_django(directory: Path) -> None:
+    pytest.importorskip("django")
+    assert "no issues" in run("-m", "real.contrib.django_app", "check", DATA=str(directory / "data"))
+    assert not (directory / "data").exists(), "a command starts nothing"
+    with Server(
+        directory, "gunicorn", "real.contrib.django_app", "--bind", "unix:{socket}", "--workers", "2"
+    ) as server:
+        _, requests = server.ask_all(2)
+        assert server.stop() == 0, server.log()
+    with coord.open(data_dir=server.data, registry=None) as here:
+        assert here.config["count"] == requests
+
+
+def test_flask_and_its_reloader(directory: Path) -> None:
+    pytest.importorskip("flask")
+    with Server(
+        directory, "flask", "--app", "real.contrib.flask_app", "run", "--debug", "--host", "unix://{socket}"
+    ) as server:
+        served, requests = server.ask_all(1)
+        assert server.process.pid not in served
+        with coord.open(data_dir=server.data, registry=None) as here:
+            assert here.config["count"] == requests
+        # The reloader process, which only watches the files.
+        descriptors = Path(f"/proc/{server.process.pid}/fd").iterdir()
+        assert not [each for each in descriptors if str(server.data) in os.readlink(each)]

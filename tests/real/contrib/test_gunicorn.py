@@ -1,0 +1,59 @@
+"""Real gunicorn, with and without --preload, through a reload and a killed worker."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import coord
+from support.server import Server
+from support.slow import slow
+from support.waiting import MAX_WAIT, until
+
+pytestmark = pytest.mark.newest
+
+pytest.importorskip("gunicorn")
+
+
+def _exists(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(
+    ("preload", "kind"),
+    [(True, "sync"), *slow((False, "gthread"), (True, "gevent"), (False, "gevent"))],
+)
+def test_workers_share_one_member(directory: Path, preload: bool, kind: str) -> None:
+    options = ["--workers", "3", "--worker-class", kind, "--threads", "1" if kind == "sync" else "4"]
+    # gunicorn kills the workers at this timeout, and a killed worker does not release its lock.
+    more = ["--graceful-timeout", f"{MAX_WAIT:.0f}", *["--preload"] * preload]
+    with Server(directory, "gunicorn", "real.contrib.wsgi", "--bind", "unix:{socket}", *options, *more) as server:
+        seen, asked = server.ask_all(3)
+        # All workers are replaced.
+        server.process.send_signal(signal.SIGHUP)
+        new, again = server.ask_all(3, seen)
+        until(lambda: not any(map(_exists, seen)), "the exit of the old workers")
+        requests = asked + again
+        # The lock's holder is killed, and another worker acquires the lock long before the session would expire.
+        holder = server.get("/hold")
+        assert holder["hold"]
+        os.kill(holder["pid"], signal.SIGKILL)
+        assert server.get("/hold")["hold"]
+        # A worker that is still starting misses the signal to stop, so wait for the holder's replacement.
+        _, again = server.ask_all(1, new)
+        answer = server.get()
+        requests += again + 3
+        # An old worker may exit without responding to a request that it has accepted.
+        assert requests <= answer["count"] <= requests + len(server.lost)
+        assert server.stop() == 0, server.log()
+        assert "Traceback" not in server.log()
+    with coord.open(data_dir=server.data, registry=None) as here:
+        assert here.config["count"] == answer["count"]
+        assert here.lock("x").acquire(blocking=False), "a graceful stop releases the lock"

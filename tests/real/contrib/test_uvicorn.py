@@ -1,0 +1,24 @@
+"""Real uvicorn, with several workers that share a member through `coord.aio`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import coord
+from support.server import Server
+
+pytestmark = pytest.mark.newest
+
+pytest.importorskip("uvicorn")
+
+
+def test_workers_share_one_member(directory: Path) -> None:
+    with Server(directory, "uvicorn", "real.contrib.asgi:application", "--uds", "{socket}", "--workers", "3") as server:
+        _, requests = server.ask_all(3)
+        server.stop()
+        assert "Traceback" not in server.log()
+    with coord.open(data_dir=server.data, registry=None) as here:
+        assert here.config["count"] == requests
+        assert not here.lock("one at a time").describe().holders

@@ -1,5 +1,0 @@
-"""A temporary directory whose path is short enough for Unix sockets."""
-
-from __future__ import annotations
-
-from real.frameworks.fixtures import directory  # noqa: F401

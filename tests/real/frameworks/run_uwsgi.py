@@ -1,7 +1,0 @@
-"""``python -m real.frameworks.run_uwsgi OPTION ...`` is equivalent to the `uwsgi` command."""
-
-import sys
-
-import pyuwsgi
-
-pyuwsgi.run(sys.argv[1:])

@@ -1,0 +1,27 @@
+"""A write to a timetable's key may come between the read and the delete of its withdrawal."""
+
+from __future__ import annotations
+
+import pytest
+
+import coord
+from coord._features.calls.caller import caller_of
+from coord._features.jobs.definition import DECLARED, forget_timetables
+from coord._features.jobs.store import CoordinatorStore
+from support.overdue_schedules import LONG_PERIOD, key_after_outage
+
+
+@pytest.mark.parametrize(("field", "is_kept"), [("next", False), ("renewed", True)], ids=["run ends", "worker starts"])
+def test_only_a_new_declaration_keeps_the_key(tmp_path, field, is_kept):
+    path, value = key_after_outage("job")
+
+    class Store(CoordinatorStore):
+        def items(self, prefix):
+            here.config[path] = {**value, field: value[field] + LONG_PERIOD}
+            return super().items(prefix)
+
+    with coord.open(data_dir=tmp_path, registry=None, serve=False) as here:
+        here.schedule("job", LONG_PERIOD)(lambda: None)
+        here.config[path] = value
+        forget_timetables(Store(caller_of(here)), [DECLARED.get(caller_of(here))["job"]])
+        assert (path in here.config) == is_kept

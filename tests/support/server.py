@@ -1,0 +1,145 @@
+"""Starts web servers as users do, and sends requests to them over a Unix socket."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from types import TracebackType
+from typing import Any
+
+import coord
+from coord._platform.clock import clock
+from support.checkout import search_path
+from support.waiting import MAX_WAIT
+
+# By default, SIGTERM makes uWSGI reload, and --die-on-term makes it interrupt its workers.
+UWSGI = (
+    "real.contrib.run_uwsgi --master --processes 2 --enable-threads --need-app --http-socket {socket} "
+    f"--hook-master-start 'unix_signal:15 gracefully_kill_them_all' --binary-path '{sys.executable}'"
+)
+
+_pause = threading.Event()
+
+
+def environment(**variables: str) -> dict[str, str]:
+    """Return the environment for a process that imports `coord` and the test helpers."""
+    return {**os.environ, "PYTHONPATH": search_path(Path(coord.__file__).parent.parent), **variables}
+
+
+def run(*arguments: str, directory: Path | None = None, **variables: str) -> str:
+    """Run a Python program, check that it succeeds, and return its output."""
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        capture_output=True,
+        text=True,
+        env=environment(**variables),
+        cwd=directory,
+        timeout=2 * MAX_WAIT,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+class Server:
+    """A process group, which is killed at the end of the `with` block."""
+
+    def __init__(
+        self,
+        directory: Path,
+        *command: str,
+        data: Path | None = None,
+        variables: Mapping[str, str] | None = None,
+        cwd: Path | None = None,
+    ) -> None:
+        """command: a Python module and its arguments, in which "{socket}" stands for the path to listen on.
+        data: coord's data directory, by default in `directory`. variables: additional environment variables."""
+        self.socket, self.data = directory / "http", data or directory / "data"
+        self._log = directory / "log"
+        #: The errors of requests that were sent but got no response. The application may still have handled them.
+        self.lost: list[Exception] = []
+        with self._log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", *(part.replace("{socket}", str(self.socket)) for part in command)],
+                env=environment(DATA=str(self.data), **(variables or {})),
+                cwd=cwd,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def __enter__(self) -> Server:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+
+    def get(self, path: str = "/") -> Any:
+        """Return the decoded response, retrying until a worker is available."""
+        deadline = clock() + MAX_WAIT
+        while True:
+            connection, sent = _Connection(str(self.socket)), False
+            try:
+                connection.request("GET", path)
+                sent = True
+                response = connection.getresponse()
+                body = response.read()
+                assert response.status == 200, self.log()
+                return json.loads(body)
+            except (OSError, http.client.HTTPException) as error:
+                if sent:
+                    self.lost.append(error)
+                if clock() > deadline or self.process.poll() is not None:
+                    raise AssertionError(self.log()) from error
+                _pause.wait(0.02)
+            finally:
+                connection.close()
+
+    def ask_all(self, workers: int, seen: set[int] | None = None) -> tuple[set[int], int]:
+        """Send concurrent requests until `workers` workers that are not in `seen` have responded.
+
+        Returns the process ids of all that responded, and the number of responses. Checks that each request was counted
+        once. A lost request may or may not have been counted.
+        """
+        found: set[int] = set()
+        counts: list[int] = []
+        with ThreadPoolExecutor(2 * workers) as callers:
+            while len(found - (seen or set())) < workers:
+                answers = list(callers.map(self.get, ["/"] * 2 * workers))
+                found |= {answer["pid"] for answer in answers}
+                counts += [answer["count"] for answer in answers]
+        assert len(set(counts)) == len(counts), "two requests got the same count"
+        assert max(counts) - min(counts) < len(counts) + len(self.lost), "a request was counted twice"
+        return found, len(counts)
+
+    def stop(self, number: int = signal.SIGTERM) -> int:
+        """Send the signal, and return the exit code."""
+        self.process.send_signal(number)
+        return self.process.wait(MAX_WAIT)
+
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+
+class _Connection(http.client.HTTPConnection):
+    def __init__(self, path: str) -> None:
+        super().__init__("localhost", timeout=MAX_WAIT)
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(MAX_WAIT)
+        self.sock.connect(self._path)

@@ -20,6 +20,7 @@ from real.campaigns.locks.measurements import ALL, group
 FULL = os.environ.get("COORD_FAULTS") == "all"
 #: What a machine that others use too may add to a bound in seconds.
 NOISE_SECONDS = 30.0
+FULL_QUEUE = Path(__file__).parent / "programs/full_queue.py"
 
 
 @pytest.mark.slow
@@ -54,44 +55,16 @@ def test_measurement(tmp_path: Path) -> None:
             assert not late, f"acquire(timeout=1) returned after {late} s"
 
 
-#: A member's end of a connection, that does not get round to reading for a while; its peer sends much, and dies.
-_FULL_QUEUE = """
-import sys, threading
-from coord.transports.zeromq import ZeroMQTransport
-role, address = sys.argv[1:]
-pause = threading.Event()
-if role == "peer":
-    end = ZeroMQTransport(None)
-    end.start()
-    end.set_peers({"other": address})
-    while not end.send("other", b"first"):
-        end.poll(0.05)
-    for _ in range(400):
-        end.send("other", bytes(100))
-        pause.wait(0.001)
-    print("sent", flush=True)
-    pause.wait()
-end = ZeroMQTransport("tcp://127.0.0.1:0", heartbeat_interval=0.2, heartbeat_timeout=3.0)
-end.start()
-print(end.address, flush=True)
-sys.stdin.readline()
-pause.wait(2.0)
-while end.receive(64):
-    pass
-print("alive", flush=True)
-"""
-
-
 def test_a_peer_that_dies_while_the_receive_queue_is_full_does_not_abort_the_process() -> None:
     """As after a SIGSTOP: libzmq has a full queue, its connection ends, and a heartbeat of its own is due. Its
     assertion would end the whole process."""
     with subprocess.Popen(
-        [sys.executable, "-c", _FULL_QUEUE, "own", ""], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, FULL_QUEUE, "own", ""], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as own:
         assert own.stdin is not None
         assert own.stdout is not None
         address = own.stdout.readline().strip()
-        peer = subprocess.Popen([sys.executable, "-c", _FULL_QUEUE, "peer", address], stdout=subprocess.PIPE, text=True)
+        peer = subprocess.Popen([sys.executable, FULL_QUEUE, "peer", address], stdout=subprocess.PIPE, text=True)
         with peer:
             assert peer.stdout is not None
             assert peer.stdout.readline() == "sent\n", "the peer could not send"

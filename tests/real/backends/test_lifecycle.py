@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -347,47 +348,14 @@ def test_stop_without_a_quorum_returns_and_ends_every_wait(three: Group) -> None
     assert raised == [coord.ClosedError] * len(calls)
 
 
-FORK = """
-import coord, os, sys
-directory = sys.argv[1]
-node = coord.Node("a", bind=f"ipc://{directory}/a", data_dir=f"{directory}/data").start()
-made_before = coord.Node()
-node.config["k"] = 1
-watch = node.config.watch()
-child = os.fork()
-if child == 0:
-    cfg = node.config
-    calls = [
-        lambda: cfg["k"], lambda: len(cfg), lambda: cfg.put("k", 2), lambda: cfg.put_async("k", 2), cfg.age, cfg.watch,
-        lambda: cfg.get("k", linearizable=True), node.status, node.start, node.__enter__, node.cluster.leader,
-        lambda: cfg.update("k", lambda value: 2), lambda: cfg["k"],
-    ]
-    for call in calls:
-        try:
-            call()
-        except coord.ForkedError:
-            continue
-        os._exit(1)
-    node.stop()
-    with made_before:
-        made_before.config["k"] = "child"
-        assert made_before.config["k"] == "child"
-    # The parent ends, and this child still lives: it must not hold the directory.
-    print("forked", flush=True)
-    sys.stdin.read()
-    os._exit(0)
-sys.stdout.flush()
-node.config["k"] = 2
-assert node.config["k"] == 2
-os._exit(0)
-"""
+FORK = Path(__file__).with_name("programs") / "fork_with_node.py"
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_forked_child_gets_forked_error_and_does_not_lock_the_directory(directory: str) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
     process = subprocess.Popen(
-        [sys.executable, "-W", "ignore", "-c", FORK, directory],
+        [sys.executable, "-W", "ignore", FORK, directory],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

@@ -770,34 +770,7 @@ def test_other_errors_of_sqlite_come_through(tmp_path: Path) -> None:
 
 # --- real processes ---
 
-#: Arguments: the database, the form, a seed. Notes each write in a journal, in the order of the commits, and prints
-#: what became of each token. It begins when told, and ends with a token that must be refused.
-WRITER = """
-import random, sqlite3, sys
-from coord import FenceGuard, StaleToken
-
-path, form, seed = sys.argv[1], sys.argv[2], int(sys.argv[3])
-chance = random.Random(seed)
-connection = sqlite3.connect(path, timeout=60)
-own = FenceGuard.sqlite(path, timeout=60)
-theirs = FenceGuard.sqlite(connection)
-note = "INSERT INTO journal (resource, token) VALUES ('r', ?)"
-print("ready", flush=True)
-sys.stdin.readline()
-for token in [max(2, 4 * step + chance.randint(-20, 20)) for step in range(20)] + [1]:
-    try:
-        if form == "path":
-            with own.writing("r", token) as inside:
-                inside.execute(note, (token,))
-        else:
-            with connection:
-                theirs.check("r", token)
-                connection.execute(note, (token,))
-        print("+", token, flush=True)
-    except StaleToken as error:
-        assert error.newest > token, error
-        print("-", token, flush=True)
-"""
+WRITER = Path(__file__).with_name("programs") / "fenced_writer.py"
 
 #: Writes twice for each of its rising tokens, until it is killed.
 VICTIM = """
@@ -826,16 +799,16 @@ def read_tokens(connection: sqlite3.Connection, resource: str) -> tuple[int, int
 
 def run_writers(path: Path, observe: Callable[[], None]) -> list[list[str]]:
     """Return the output of four writers. A fifth writer is killed in the middle of its work."""
-    commands = [[WRITER, str(path), form, str(seed)] for seed, form in enumerate(("path", "connection") * 2)]
+    commands = [[str(WRITER), str(path), form, str(seed)] for seed, form in enumerate(("path", "connection") * 2)]
     processes = [
         subprocess.Popen(
-            [sys.executable, "-c", *command],
+            [sys.executable, *command],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             env=ENVIRONMENT,
         )
-        for command in [[VICTIM, str(path)], *commands]
+        for command in [["-c", VICTIM, str(path)], *commands]
     ]
     try:
         for process in processes:

@@ -52,48 +52,7 @@ def test_members_exclude_each_other(kill: bool) -> None:
             assert (len(tokens), errors) == (30, [])
 
 
-FORK = """
-import coord, os, sys
-node = coord.Node().start()
-lock = node.lock("lock")
-hold = lock.acquire(timeout=30)
-child = os.fork()
-if child == 0:
-    if hold.held() or hold.remaining():
-        os._exit(10)
-    calls = [hold.release, hold.downgrade, lock.release, lock.acquire, lock.describe, lock.__enter__, hold.__enter__]
-    for number, call in enumerate(calls):
-        try:
-            call()
-        except coord.ForkedError:
-            continue
-        os._exit(20 + number)
-    for use in (lambda: hold.token, hold.check, lambda: hold.sequencer):
-        try:
-            use()
-        except coord.LockLost as error:
-            if "forked child" in str(error):
-                continue
-        os._exit(30)
-    os._exit(0)
-code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-assert code == 0, code
-assert hold.held(), "the child took the parent's lock away"
-assert lock.locked()
-lock.release()
-with lock:
-    child = os.fork()
-    if child == 0:
-        try:
-            lock.__exit__(None, None, None)
-        except coord.ForkedError:
-            os._exit(0)
-        os._exit(40)
-    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    assert code == 0, code
-node.stop()
-print("done")
-"""
+FORK = Path(__file__).with_name("programs") / "fork_with_lock.py"
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
@@ -101,7 +60,7 @@ def test_a_forked_child_holds_nothing_and_takes_nothing_away() -> None:
     root = str(Path(coord.__file__).parent.parent)
     environment = {**os.environ, "PYTHONPATH": root, "PYTHONWARNINGS": "ignore"}
     done = subprocess.run(
-        [sys.executable, "-c", FORK], capture_output=True, text=True, env=environment, timeout=60, check=False
+        [sys.executable, FORK], capture_output=True, text=True, env=environment, timeout=60, check=False
     )
     assert (done.returncode, done.stdout, done.stderr) == (0, "done\n", "")
 

@@ -28,36 +28,12 @@ print("held", flush=True)
 sys.stdin.read()
 """
 
-WRITER = """
-import sys, threading
-from coord._consensus.storage.files import OsFiles
-from support.storage_builders import appended, open_storage, put, voted
-storage = open_storage(OsFiles(), sys.argv[1], segment_bytes=20_000, fsync=sys.argv[2])
-recovered = storage.recover()
-last = recovered.batches[-1].last if recovered.batches else 0
-changed = threading.Semaphore(0)
-storage.on_progress(changed.release)
-term = recovered.hard_state.term + 1
-put(storage, voted(1, term, "a"))
-seq, promised = 1, 1
-while True:
-    # Several at a time, and only what is durable is told.
-    for _ in range(3):
-        seq += 1
-        last += 1
-        storage.write(appended(seq, last, term, size=100 + last % 400))
-    storage.sync()
-    if storage.durable() == promised:
-        changed.acquire(timeout=1)
-    promised = storage.durable()
-    if promised > 1:
-        print(last - (seq - promised), term, flush=True)
-"""
+WRITER = Path(__file__).with_name("programs") / "log_writer.py"
 
 
 @contextmanager
-def start(program: str, *args: str) -> Iterator[ForkedProcess]:
-    process = ForkedProcess("-c", program, *args, stderr=sys.stderr, text=True)
+def start(*args: str) -> Iterator[ForkedProcess]:
+    process = ForkedProcess(*args, stderr=sys.stderr, text=True)
     with process.stdin, process.stdout:
         try:
             yield process
@@ -71,7 +47,7 @@ def kill(process: ForkedProcess) -> None:
 
 
 def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Path) -> None:
-    with start(HOLDER, f"{tmp_path}/m") as holder:
+    with start("-c", HOLDER, f"{tmp_path}/m") as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == "held\n"
         with pytest.raises(IdentityError, match=f"in use by another process \\(pid {holder.pid}\\)"):
@@ -84,7 +60,7 @@ def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Pa
 def test_kill_9_in_the_middle_of_writing_loses_nothing_acknowledged(fsync: str, tmp_path: Path) -> None:
     path = f"{tmp_path}/m"
     for attempt in range(4):
-        with start(WRITER, path, fsync) as writer:
+        with start(str(WRITER), path, fsync) as writer:
             assert writer.stdout is not None
             for _ in range(5 + 30 * attempt):
                 line = writer.stdout.readline()

@@ -82,44 +82,13 @@ def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
     assert _hashes_from(python, "7", str(tmp_path), installed) == _local_hashes(), python
 
 
-SCENARIO = """
-import coord, sys
-from coord.testing import Group
-
-lines = []
-with Group(virtual=True, seed=int(sys.argv[1]), loss=0.05, trace=lines.append) as group:
-    nodes = [group[name] for name in group.names]
-    for node in nodes:
-        node.config.watch(callback=lambda event: lines.append(f"told {event}"))
-    for round in range(4):
-        for node, other in zip(nodes, nodes[1:] + nodes[:1]):
-            meets = [True]
-
-            def add(value):
-                # The first time, somebody else writes in between.
-                while meets and meets.pop():
-                    other.config.update("n", lambda value: value + 1, default=0)
-                return value + 1
-
-            node.config.update("n", add, default=0)
-        leader = group.leader()
-        if round % 2:
-            group.kill(leader)
-            nodes[group.names.index(leader.name)] = group.restart(leader)
-        else:
-            group.partition([leader])
-            group.run(4)  # for an election, and less than puts a session in jeopardy
-            group.heal()
-    lines.append(group.wait_converged())
-    lines += [repr(node.status()) for node in nodes]
-print("\\n".join(lines))
-"""
+SCENARIO = Path(__file__).with_name("programs") / "virtual_group_trace.py"
 
 
 def trace_of(seed: int, hash_seed: int) -> str:
     path = str(Path(coord.__file__).parent.parent)
     done = subprocess.run(
-        [sys.executable, "-c", SCENARIO, str(seed)],
+        [sys.executable, SCENARIO, str(seed)],
         capture_output=True,
         text=True,
         env={**os.environ, "PYTHONPATH": path, "PYTHONHASHSEED": str(hash_seed), "PYTHONWARNINGS": "error"},

@@ -166,7 +166,7 @@ def test_locks_exclude_and_are_served_in_order(one) -> None:
     run(main())
 
 
-def test_tasks_take_turns_in_an_async_with_of_one_handle(one) -> None:
+def test_tasks_exclude_each_other_in_an_async_with_of_one_handle(one) -> None:
     async def main() -> None:
         async with one() as node:
             billing, inside, tokens = node.lock("billing"), [], []
@@ -299,7 +299,7 @@ def test_cancelling_a_block_releases_the_lock(one) -> None:
     run(main())
 
 
-def test_lead_and_run(one) -> None:
+def test_lead_holds_the_leadership_and_run_returns_the_result(one) -> None:
     async def main() -> None:
         async with one() as node:
             election = node.election("scheduler", value="here")

@@ -68,7 +68,7 @@ class Hanging:
 
 
 class Gate:
-    """Holds up a step of all runs until `opened` is set."""
+    """Blocks one step of every run until `opened` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
         self.reached, self.opened, self.succeeded = threading.Event(), threading.Event(), threading.Event()

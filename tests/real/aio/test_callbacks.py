@@ -88,7 +88,8 @@ def test_coroutine_function_runs_on_the_event_loop(use, hidden):
             await asyncio.sleep(0)
             loops.put_nowait(asyncio.get_running_loop())
 
-        # Only once: the coroutine of a call during the shutdown may never be awaited, which Python warns about.
+        # Create one coroutine only. One that is created during the shutdown may never be awaited, and Python would
+        # warn.
         unused = [fn]
         async with one() as here:
             finish = await USES[use](

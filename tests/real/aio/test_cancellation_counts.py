@@ -1,4 +1,8 @@
-"""A stale cancellation count does not turn a loss into CancelledError, and no real cancellation is swallowed."""
+"""A stale `Task.cancelling()` count does not turn a lost lock into CancelledError.
+
+A `TaskGroup` whose child has failed can leave such a count behind. The tests also check that no real cancellation is
+swallowed.
+"""
 
 import asyncio
 import sys
@@ -152,7 +156,7 @@ def test_the_application_cancels_around_a_loss(body, failure):
 
 
 @pytest.mark.parametrize("body", HANDLERS)
-def test_a_doubtful_count_does_not_end_a_task_silently(body, caplog):
+def test_an_ambiguous_count_does_not_end_a_task_silently(body, caplog):
     block = Block()
     run(play(block.run(body, "inside"), lambda task: block.lose()))
     logs.flush(MAX_WAIT)

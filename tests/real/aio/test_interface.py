@@ -14,7 +14,7 @@ import coord.aio
 PROTOCOLS = {"__enter__": "__aenter__", "__exit__": "__aexit__", "__next__": "__anext__"}
 OPERATORS = {f"__{name}__" for name in ["getitem", "setitem", "delitem", "contains", "len", "iter", "iadd", "isub"]}
 
-#: What the async class lacks. Operators cannot be awaited, and a task replaces a method that returns a future.
+#: Names that the async class lacks. Operators cannot be awaited, and tasks replace the methods that return futures.
 MISSING = {
     "ConfigMap": {"put_async", "compare_and_set_async", "delete_async", *OPERATORS} - {"__iadd__", "__isub__"},
     "Counter": {"__iadd__", "__isub__"},
@@ -22,7 +22,7 @@ MISSING = {
     "Observation": {"__iter__"},
     "Watch": {"__iter__"},
 }
-#: What only the async class has, besides `sync`.
+#: Names that only the async class has, besides `sync`.
 ADDED = {"Coordinator": {"call", "caller", "has_copy", "members"}}
 #: The other names of `coord.Watch` are for coord's engine.
 WATCH = {"close", "closed", "prefix", "__iter__", *PROTOCOLS.values()}
@@ -58,7 +58,7 @@ def pairs():
             "Watch": lambda here: here.config.watch(),
         }
         found = {name: (make(node), make(coord.aio.Coordinator(node))) for name, make in makers.items()}
-        # Only a member of a larger group can create this one.
+        # Only a member of a larger group can create a three-phase transaction, so compare the classes instead.
         yield found | {"ThreePhaseTransaction": (coord.ThreePhaseTransaction, coord.aio.ThreePhaseTransaction)}
 
 

@@ -111,7 +111,7 @@ def test_task_that_started_a_generator_waits_for_it_to_end_elsewhere():
     run(main())
 
 
-def test_calls_by_hand_release_the_hold_of_their_task():
+def test_explicit_aenter_and_aexit_calls_release_the_hold_of_their_task():
     async def enter(lock):
         return await lock.__aenter__()
 

@@ -16,7 +16,7 @@ from support.node_group import STEADY
 from support.waiting import MAX_WAIT
 
 
-def test_writes_wait_for_room():
+def test_writes_wait_when_max_pending_is_reached():
     async def main():
         async with coord.aio.Node(options=replace(STEADY, max_pending=2), registry=None) as here:
             writes = (here.config.put(f"k{number}", number, timeout=MAX_WAIT) for number in range(100))

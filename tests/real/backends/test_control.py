@@ -59,7 +59,7 @@ def dial(data_dir: str) -> socket.socket:
 
 @needs_proc
 def test_many_restarts_leak_nothing(directory: str) -> None:
-    """With and without commands, and with a stop while the first command is in flight."""
+    """The member stops without a command, after a command, or while its first command is in flight."""
     data_dir = f"{directory}/data"
 
     def start_and_stop(number: int) -> None:
@@ -78,7 +78,7 @@ def test_many_restarts_leak_nothing(directory: str) -> None:
     files, names = open_files(), data_files()
     for number in range(LIVES):
         start_and_stop(number)
-        until(lambda: coord_threads() == [], "the end of its threads")
+        until(lambda: coord_threads() == [], "the member's threads to end")
     assert open_files() == files
     assert data_files() == names
     assert SOCKET not in names
@@ -147,7 +147,7 @@ def test_a_member_whose_disk_failed_takes_no_commands(directory: str) -> None:
     with coord.Node(data_dir=data_dir, registry=None) as node:
         loop = node._caller.running_loop()
         loop.post(lambda: loop.engine.fail(coord.StorageError("the disk failed")))
-        until(lambda: not Path(data_dir, SOCKET).exists(), "the end of its socket")
+        until(lambda: not Path(data_dir, SOCKET).exists(), "the control socket to be removed")
         assert "no node is listening" in error_line(1, "leader", "-d", data_dir)
 
 
@@ -169,10 +169,10 @@ def test_stop_answers_or_closes_requests_in_flight(directory: str) -> None:
     with dial(data_dir) as silent:
         for thread in asking:
             thread.start()
-        until(lambda: coord_threads().count("coord-control-request") == 3, "all of them")
+        until(lambda: coord_threads().count("coord-control-request") == 3, "a thread for each of the three connections")
         until(lambda: len(node._caller.running_loop().engine.numbering), "the write")
         node.stop(timeout=2.0)
-        until(lambda: coord_threads() == [], "the end of its threads")
+        until(lambda: coord_threads() == [], "the member's threads to end")
         assert silent.recv(1) == b""
     for thread in asking:
         thread.join(MAX_WAIT)
@@ -188,7 +188,7 @@ def test_the_lease_of_a_supervised_program_outlasts_a_stop(directory: str, delay
         asker.expect("held")
         asker.expect("lease")
         node.stop(timeout=0.1)
-        until(lambda: coord_threads() == [], "the end of its threads")
+        until(lambda: coord_threads() == [], "the member's threads to end")
         # The last notification reports the loss. A request to exit may precede it.
         words = []
         while (answer := receive_frame(asker.socket))[0] != "done":

@@ -46,7 +46,7 @@ def test_lists_and_patterns(text: str, expected: dict[str, str]) -> None:
     assert isinstance(found, Peers)
     assert found == expected
     assert found.source == "peers"
-    # The order is that of the text: the same each time, on every host.
+    # The order follows the string, so it is the same on every host.
     assert list(found) == list(expected)
 
 
@@ -85,7 +85,7 @@ def test_invalid_lists_are_rejected_with_a_reason(text: str, words: str) -> None
     assert words in str(refused.value)
 
 
-def test_from_the_environment() -> None:
+def test_peers_are_read_from_an_environment_variable() -> None:
     environment = {"COORD_PEERS": "app-{0..2}.app:7400", "EMPTY": " ", "LOOP": "env:LOOP"}
     found = read("env:", environment=environment)
     assert isinstance(found, Peers)
@@ -107,7 +107,7 @@ HOSTS = ["app-0.app.internal", "app-1.app.internal", "app-2.app.internal"]
 
 def test_parsing_makes_no_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object, **more: object) -> None:
-        raise AssertionError("a name server was asked")
+        raise AssertionError("a DNS query was sent")
 
     monkeypatch.setattr(socket, "getaddrinfo", fail)
     monkeypatch.setattr(socket, "getnameinfo", fail)
@@ -116,7 +116,7 @@ def test_parsing_makes_no_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
     coord.Node("app-0", bind="ipc:///tmp/never-bound", peers="dns+tcp://app.internal:7400?members=3", registry=None)
 
 
-def test_a_name_with_an_address_for_each() -> None:
+def test_each_host_of_a_dns_name_becomes_a_member() -> None:
     asked: list[str] = []
 
     def look_up(host: str) -> list[str]:
@@ -150,7 +150,7 @@ def test_resolve_waits_until_all_members_are_listed() -> None:
         (["app.one", "app.two", "app.three"], "app.two and tcp://app.one:7400, would both be called 'app'"),
     ],
 )
-def test_names_that_cannot_be_members(hosts: list[str], words: str) -> None:
+def test_too_many_hosts_and_duplicate_names_are_rejected(hosts: list[str], words: str) -> None:
     with pytest.raises(ConfigurationError, match=words):
         resolve(WANTED, 60.0, lambda host: hosts)
 
@@ -176,7 +176,7 @@ def test_a_name_server_that_never_answers_does_not_hold_up_the_start() -> None:
             resolve(WANTED, 1.0, look_up)
     finally:
         answer.set()
-    assert time.monotonic() - began < 30.0, "it waited for the name server, not for its own time"
+    assert time.monotonic() - began < 30.0, "resolve waited for the name server beyond its timeout"
 
 
 def test_host_names_come_from_reverse_records(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,7 +42,7 @@ def test_importing_and_constructing_start_nothing() -> None:
 
 
 def test_a_process_may_end_without_stopping_its_node(directory: str) -> None:
-    """Its writes are durable."""
+    """The writes of the process are still durable."""
     script = """
 import coord, sys
 node = coord.Node(data_dir=sys.argv[1]).start()
@@ -60,7 +60,7 @@ def test_a_node_in_memory_leaves_no_thread_and_no_data() -> None:
     with node.start() as started:
         assert started is node
         node.config["k"] = 1
-    until(lambda: coord_threads() == [], "the end of its threads")
+    until(lambda: coord_threads() == [], "the node's threads to end")
     with coord.Node(registry=None) as node:
         assert node.config.get("k") is None
 
@@ -108,7 +108,7 @@ def test_many_restarts_leak_nothing(directory: str) -> None:
     files = open_files()
     for number in range(20):
         start_and_stop(number)
-        until(lambda: coord_threads() == [], "the end of its threads")
+        until(lambda: coord_threads() == [], "the node's threads to end")
     assert open_files() == files
     assert not os.path.exists(f"{directory}/a")
 
@@ -234,7 +234,10 @@ def test_writes_submitted_before_the_stop_complete(directory: str) -> None:
 
 
 def test_writes_that_wait_for_the_window_get_a_definite_outcome_at_the_stop() -> None:
-    """The window opens while the session closes. A write that is too late has no effect."""
+    """Writes that wait for room in the window of in-flight commands get it while the session closes.
+
+    A write that is too late has no effect.
+    """
     node = coord.Node(registry=None).start()
     gate = held_up(node)
     futures = [node.config.put_async("k", number) for number in range(WINDOW)]
@@ -321,7 +324,7 @@ def test_stop_does_not_wait_for_a_stuck_callback_beyond_its_timeout(alone: coord
 def test_stop_without_a_quorum_returns_and_ends_every_wait(three: Group) -> None:
     lone = three.followers()[0]
     three.stop(*[name for name in three.nodes if name != lone.name])
-    until(lambda: lone.status().leader is None, "it to miss its leader")
+    until(lambda: lone.status().leader is None, "the member to notice the loss of its leader")
     calls: list[Callable[[], Any]] = [
         lambda: lone.config.put("k", 1, timeout=10 * MAX_WAIT),
         lambda: lone.config.get("k", linearizable=True, timeout=10 * MAX_WAIT),
@@ -366,7 +369,7 @@ def test_a_forked_child_gets_forked_error_and_does_not_lock_the_directory(direct
         assert process.stdout is not None
         assert process.stdout.readline() == "forked\n"
         assert process.wait(MAX_WAIT) == 0
-        # The child still lives, for its standard input is open.
+        # The child is still running, because its stdin is open.
         with coord.Node("a", bind=f"ipc://{directory}/a", data_dir=f"{directory}/data", registry=None) as again:
             assert again.config["k"] == 2
     finally:
@@ -401,7 +404,7 @@ def test_a_group_grows_from_two_to_three(make_group: Callable[..., Group]) -> No
     converged(*group.nodes.values())
 
 
-def test_a_restart_of_all_keeps_everything(make_group: Callable[..., Group]) -> None:
+def test_a_restart_of_all_members_keeps_the_data(make_group: Callable[..., Group]) -> None:
     group = make_group(options=STEADY, durable=True)
     group.start()
     group.leader()
@@ -421,7 +424,7 @@ def test_a_restart_of_all_keeps_everything(make_group: Callable[..., Group]) -> 
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_member_that_missed_more_than_the_log_keeps_gets_a_snapshot(
+def test_a_member_that_is_behind_the_compacted_log_gets_a_snapshot(
     make_group: Callable[..., Group], durable: bool
 ) -> None:
     group = make_group(options=STEADY, durable=durable, snapshot_entries=25, snapshot_chunk_bytes=1024)
@@ -429,7 +432,7 @@ def test_a_member_that_missed_more_than_the_log_keeps_gets_a_snapshot(
     leader = group.leader()
     for number in range(200):
         leader.config[f"k{number % 40}"] = "x" * 100 + str(number)
-    until(lambda: leader.status().first_index > 100, "a shorter log")
+    until(lambda: leader.status().first_index > 100, "the log to be compacted")
     group.start("c")
     late = group.nodes["c"]
     late.config["c"] = 1
@@ -449,7 +452,7 @@ def test_a_member_restarts_from_its_own_snapshot(directory: str) -> None:
                 assert node.config["k9"] == 99
             for number in range(100):
                 node.config[f"k{number % 10}"] = number
-            until(lambda node=node: node.status().first_index > 20, "a shorter log")
+            until(lambda node=node: node.status().first_index > 20, "the log to be compacted")
 
 
 def test_metrics_are_registered_at_the_start_and_removed_at_the_stop(directory: str) -> None:

@@ -40,10 +40,10 @@ USES: dict[str, Callable[[coord.Node], Any]] = {
 
 
 def in_child(function: Callable[[], object]) -> str:
-    """What `function` returned in a forked child, as text."""
+    """Call `function` in a forked child, and return the repr of its result."""
     reading, writing = os.pipe()
     with warnings.catch_warnings():
-        # Python 3.12 warns of a fork with threads about: just what this is about.
+        # Python 3.12 warns about a fork in a process with threads, which is the case under test.
         warnings.simplefilter("ignore", DeprecationWarning)
         pid = os.fork()
     if pid == 0:
@@ -87,7 +87,7 @@ def test_use_in_a_forked_child(node: coord.Node) -> None:
     assert found == repr(dict.fromkeys(USES, "ForkedError"))
     # No call waited for a response.
     assert time.monotonic() - began < MAX_WAIT
-    # Nor does the child's stop touch the parent's node.
+    # A stop in the child does not affect the parent's node.
     assert in_child(lambda: node.stop()) == "None"
     assert node.config.put("k", 3) > 0
     assert node.config["k"] == 3
@@ -194,7 +194,7 @@ def test_stop_ends_calls_that_wait(nodes: Nodes) -> None:
     assert isinstance(future.exception(MAX_WAIT), coord.ClosedError)
 
 
-def test_a_write_without_a_majority_certainly_never_happens(nodes: Nodes) -> None:
+def test_a_write_without_a_majority_is_never_applied(nodes: Nodes) -> None:
     (alone,) = nodes.start("a")
     with pytest.raises(coord.Unavailable, match="there is no response from b, c"):
         alone.config.put("k", "never", timeout=0.2)
@@ -207,7 +207,7 @@ def test_a_write_without_a_majority_certainly_never_happens(nodes: Nodes) -> Non
 
 @contextmanager
 def interrupted() -> Iterator[None]:
-    """Ctrl-C as soon as this thread waits for an answer."""
+    """Send SIGINT as soon as this thread waits for a response."""
     me = threading.get_ident()
 
     def waits() -> bool:
@@ -229,7 +229,7 @@ def test_an_interrupted_write_leaves_nothing_behind(nodes: Nodes) -> None:
     (alone,) = nodes.start("a")
     with interrupted():
         alone.config.put("k", "interrupted", timeout=MAX_WAIT)
-    until(lambda: not alone._caller.running_loop().engine.unanswered, "it is given up")
+    until(lambda: not alone._caller.running_loop().engine.unanswered, "the write to be abandoned")
     b, _ = nodes.start("b", "c")
     assert alone.config.put("other", 1, timeout=MAX_WAIT) > 0
     assert b.config.get("k", linearizable=True) is None
@@ -240,7 +240,7 @@ def test_an_interrupted_linearizable_read_leaves_nothing_behind(nodes: Nodes) ->
     with interrupted():
         alone.config.get("k", linearizable=True, timeout=MAX_WAIT)
     reads = alone._caller.running_loop().engine.reads
-    until(lambda: not len(reads), "the read is forgotten")
+    until(lambda: not len(reads), "the read to be removed")
     nodes.start("b", "c")
     assert alone.config.put("k", 1, timeout=MAX_WAIT) > 0
     assert alone.config.get("k", linearizable=True) == 1

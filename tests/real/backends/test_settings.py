@@ -55,14 +55,14 @@ def test_refused_at_construction(changes: dict[str, Any], text: str) -> None:
         coord.Node(settings.pop("name"), **settings)
 
 
-def test_a_file_in_the_way_of_the_directory(nodes: Nodes) -> None:
+def test_a_file_in_place_of_the_data_directory_is_rejected(nodes: Nodes) -> None:
     (nodes.directory / "a").write_text("mine")
     with pytest.raises(coord.ConfigurationError, match="a file is in the way"):
         nodes.start("a")
     assert (nodes.directory / "a").read_text() == "mine"
 
 
-def test_a_directory_with_something_else_in_it(nodes: Nodes) -> None:
+def test_a_directory_with_unrelated_files_is_rejected(nodes: Nodes) -> None:
     (nodes.directory / "a").mkdir()
     (nodes.directory / "a" / "thesis.txt").write_text("mine")
     with pytest.raises(coord.ConfigurationError, match=r"thesis\.txt"):
@@ -106,14 +106,14 @@ def test_a_port_in_use(nodes: Nodes) -> None:
         address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(coord.ConfigurationError, match=f"another process listens on {address}"):
             nodes.make("a", bind=address).start()
-    # Nothing was kept: the directory is free again.
+    # The failed start has released the data directory.
     nodes.start("a")
 
 
 def test_an_ephemeral_port_is_reported(nodes: Nodes, caplog: pytest.LogCaptureFixture) -> None:
     """An outgoing connection could take the port while the member restarts."""
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    # Bound and let go, so that it is free now.
+    # Find a free ephemeral port.
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
@@ -130,7 +130,7 @@ def test_a_bind_address_that_differs_from_peers_is_reported(nodes: Nodes, caplog
         assert (f"member listens on {elsewhere}, but peers lists it at {nodes.peers['a']}" in caplog.text) is told
 
 
-def test_an_address_that_is_not_ours(nodes: Nodes) -> None:
+def test_a_bind_address_of_another_host_is_rejected(nodes: Nodes) -> None:
     with pytest.raises(coord.ConfigurationError, match="is not an address of this host"):
         nodes.make("a", bind="tcp://192.0.2.1:7400", insecure=True).start()
 
@@ -149,7 +149,7 @@ def unknown_host(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("unknown_host")
-def test_a_bind_name_without_an_address(nodes: Nodes) -> None:
+def test_an_unresolvable_bind_name_is_rejected(nodes: Nodes) -> None:
     with pytest.raises(coord.ConfigurationError, match=r"nowhere\.invalid"):
         nodes.make("a", bind="tcp://nowhere.invalid:7400", insecure=True).start()
 
@@ -161,7 +161,7 @@ def test_a_peer_whose_name_cannot_be_resolved_is_waited_for(nodes: Nodes) -> Non
     assert a.config.put("k", 1, timeout=MAX_WAIT) > 0
 
 
-def test_a_group_of_one_with_a_directory_keeps_it(tmp_path: Path) -> None:
+def test_a_group_of_one_keeps_its_data_across_a_restart(tmp_path: Path) -> None:
     with coord.Node("a", data_dir=tmp_path / "a", registry=None) as node:
         node.config["k"] = 1
     with coord.Node("a", data_dir=tmp_path / "a", registry=None) as node:

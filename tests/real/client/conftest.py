@@ -15,14 +15,14 @@ from support.node_group import STEADY
 
 @pytest.fixture
 def directory() -> Iterator[str]:
-    """A directory with a short path: an ipc address has about a hundred bytes."""
+    """A directory with a short path, because an ipc address is limited to about 100 bytes."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield path
 
 
 @pytest.fixture
 def alone(directory: str) -> Iterator[coord.Client]:
-    """A client of a volatile group of one."""
+    """A client of an in-memory group of one."""
     address = f"ipc://{directory}/a"
     with (
         coord.Node("a", bind=address, peers={"a": address}, options=STEADY, registry=None),
@@ -33,13 +33,13 @@ def alone(directory: str) -> Iterator[coord.Client]:
 
 @pytest.fixture
 def cfg(alone: coord.Client) -> coord.ConfigMap:
-    """Its config map."""
+    """The config map of the client `alone`."""
     return alone.config
 
 
 @pytest.fixture
 def make_clients(directory: str) -> Iterator[Callable[..., ClientGroup]]:
-    """Makes groups of three, started. Arguments: as for `node.group.Group`."""
+    """A function that starts a group of three. It takes the arguments of `support.node_group.Group`."""
     made: list[ClientGroup] = []
 
     def make(**arguments: Any) -> ClientGroup:

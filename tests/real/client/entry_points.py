@@ -8,7 +8,7 @@ import coord
 
 
 def start(entry_point: str, directory: str, options: coord.Options, stack: ExitStack) -> coord.Coordinator:
-    """Return a ready coordinator of a member that stores its data in `directory` and listens at `address_in` it."""
+    """Return a ready coordinator. Its member stores data in `directory`, and listens at `address_in(directory)`."""
     member = {"data_dir": directory, "bind": address_in(directory), "options": options, "registry": None}
     if entry_point == "open":
         here = stack.enter_context(coord.open("a", **member))

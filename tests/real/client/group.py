@@ -70,18 +70,18 @@ class PartitionableClient(coord.Client):
         """Detach, and wait until the client is attached to another member."""
         home = self.home
         self.detach()
-        until(lambda: self.home not in (None, home), "another home")
+        until(lambda: self.home not in (None, home), "the client to attach to another member")
 
 
 class ClientGroup(Group):
-    """Members a, b and c, and clients that end with them."""
+    """Members a, b and c, and clients that are stopped with them."""
 
     def __init__(self, directory: str, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
         self.clients: list[PartitionableClient] = []
 
     def make_client(self, name: str = "client", **arguments: Any) -> PartitionableClient:
-        """Not started."""
+        """Return a client that is not started."""
         addresses = arguments.pop("addresses", list(self.peers.values()))
         client = PartitionableClient(addresses, name=name, options=arguments.pop("options", self.options), **arguments)
         self.clients.append(client)

@@ -1,4 +1,4 @@
-"""Helpers for the tests of inline calls."""
+"""Helpers for the tests of inline calls, which a client sends from the caller's thread."""
 
 import threading
 from contextlib import contextmanager
@@ -11,12 +11,12 @@ from support.waiting import MAX_WAIT, until
 
 
 def inline_client(three, monkeypatch):
-    """Return a client of a follower. Its timeouts are long, so a slow machine does not cause general calls."""
+    """Return a client of a follower. Its timeouts are long, so that calls stay inline on a slow machine."""
     monkeypatch.setattr(inline_caller, "MAX_WAIT_SECONDS", MAX_WAIT)
     monkeypatch.setattr(remote, "_INLINE_CALL_SECONDS", 3 * MAX_WAIT)
     monkeypatch.setattr(inline_connection, "REDIAL_SECONDS", 0.0)
     member = three.followers()[0]
-    until(lambda: engine(member).core.membership.protocol == NEWEST, "the version is in force")
+    until(lambda: engine(member).core.membership.protocol == NEWEST, "the newest cluster protocol version")
     return three.client(addresses=three.peers[member.name])
 
 
@@ -26,7 +26,7 @@ def engine(coordinator):
 
 @contextmanager
 def blocked_loop(coordinator):
-    """Block the coordinator's background thread, in a timer because lock calls wait for posted functions."""
+    """Block the coordinator's background thread. This uses a timer, because lock calls wait for posted functions."""
     arrived, go_on = threading.Event(), threading.Event()
     coordinator._caller.running_loop().later(0, lambda: (arrived.set(), go_on.wait(3 * MAX_WAIT)))
     assert arrived.wait(MAX_WAIT)

@@ -110,7 +110,8 @@ def watches(setup: Setup) -> tuple[Action, Action]:
 
 ALL = ("node", "connect", "open")
 SMALL = {"max_value_bytes": 1000, "max_transaction_bytes": 2000}
-#: The limit as its error names it: how to reach it, the options, the error, and the coordinators that have the limit.
+#: For each limit, by the name in its error: a function that reaches it, the options, the error, and the coordinators
+#: that have the limit.
 LIMITS = {
     "max_keys": (config_map, {"max_keys": 5}, coord.QuotaExceeded, ALL),
     "max_state_bytes": (config_map, {"max_state_bytes": 1 << 16, "max_value_bytes": 5000}, coord.QuotaExceeded, ALL),
@@ -164,7 +165,7 @@ def test_at_the_limit(limit: str, entry_point: str, directory: str) -> None:
         if limit == "max_clients":
             until(lambda: "max_clients=1" in here.health().ready(), "the member reports that it is full")
         free()
-        until(lambda: error_of(refused) is None, "room")
+        until(lambda: error_of(refused) is None, "the refused call to succeed")
 
 
 def handles(here: coord.Coordinator) -> dict[str, Action]:

@@ -12,7 +12,7 @@ from coord._consensus.machine import key_commands
 from coord._consensus.wire.client_messages import LockUpdate
 from support.waiting import MAX_WAIT, until
 
-# A home tells a cache by itself how far nothing has changed only once in a `session_ttl`.
+# If the cached keys do not change, a member reports its revision to the cache only once per `session_ttl`.
 OPTIONS = coord.Options(default_timeout=MAX_WAIT, session_ttl=5 * MAX_WAIT)
 
 
@@ -28,7 +28,7 @@ def node(directory):
 def client(node, directory, request):
     cache = [getattr(request, "param", "db/")]
     with coord.Client(f"ipc://{directory}/a", options=OPTIONS, cache=cache) as made:
-        until(lambda: is_cached(made), "the copy")
+        until(lambda: is_cached(made), "the cache to be loaded")
         yield made
 
 
@@ -77,11 +77,11 @@ def event(config):
 
 
 def watch(config):
-    """It reports nothing of what came before, so that has to be in what is read."""
+    """This watch omits earlier changes, so later reads must include them."""
     config.watch("db/", initial=False).close()
 
 
-#: Calls whose answer shows that another has changed the key, or deleted it.
+#: Calls whose response reveals that another coordinator has changed or deleted the key.
 EITHER = {
     "conflict": conflict,
     "conflict without waiting": conflict_without_waiting,
@@ -105,7 +105,7 @@ DELETED = {
 @pytest.mark.parametrize("call", CHANGED)
 def test_a_value_that_is_known_to_have_changed_is_not_read_from_the_cache(node, client, deliver_updates, call):
     node.config.put("db/k", 2, ephemeral=True)
-    assert client.config["db/k"] == 1, "it may lag while it knows no better"
+    assert client.config["db/k"] == 1, "the cache was bypassed before the client knew of the change"
     CHANGED[call](client.config)
     assert client.config["db/k"] == 2
 
@@ -133,18 +133,18 @@ def test_a_key_that_is_known_to_be_deleted_is_not_read_from_the_cache(node, clie
     del node.config["db/k"]
     DELETED[call](client.config)
     assert "db/k" not in client.config
-    # Nor once the home has said at which revision that was.
+    # The cache is still bypassed after the member has reported the revision of the deletion.
     caches = client._caller.view.caches
     until(lambda: caches._dated_to >= caches._answered_at.value, "the revision")
     assert not is_cached(client)
     deliver_updates.set()
-    until(lambda: is_cached(client), "the copy has caught up")
+    until(lambda: is_cached(client), "the cache to catch up")
     assert "db/k" not in client.config
 
 
 def test_a_read_is_at_least_as_new_as_a_watch_event(node, client, deliver_updates):
     with client.config.watch("db/", initial=False, timeout=MAX_WAIT) as events:
-        until(lambda: is_cached(client), "the copy is known to be up to date")
+        until(lambda: is_cached(client), "the cache to be confirmed as current")
         node.config["db/k"] = 2
         assert next(events).value == client.config["db/k"] == 2
 
@@ -170,4 +170,4 @@ def test_the_cache_is_soon_read_again_though_only_other_keys_change(node, client
     until(lambda: "db/k" not in client.config, "the change")
     node.config["other"] = 1
     DELETED[call](client.config)
-    until(lambda: is_cached(client), "the copy is known to be up to date")
+    until(lambda: is_cached(client), "the cache to be confirmed as current")

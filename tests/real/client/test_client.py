@@ -22,7 +22,7 @@ NOWHERE = "tcp://127.0.0.1:9"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Life.
+# Lifecycle.
 
 
 def test_connect_gives_a_client_that_is_attached(three: ClientGroup) -> None:
@@ -40,7 +40,7 @@ def test_one_address_is_enough(three: ClientGroup) -> None:
     client = three.client(addresses=three.peers["a"])
     client.config["k"] = 1
     three.stop("a")
-    assert client.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1, "it knows of no other member"
+    assert client.config.get("k", linearizable=True, timeout=MAX_WAIT) == 1, "the client did not find another member"
 
 
 def test_the_error_lists_the_addresses_if_no_member_responds() -> None:
@@ -102,12 +102,12 @@ def test_stop_returns_during_a_partition(three: ClientGroup) -> None:
     assert time.monotonic() - started < MAX_WAIT / 2
 
 
-def test_stop_ends_the_session_and_frees_what_was_held(three: ClientGroup) -> None:
+def test_stop_ends_the_session_and_releases_its_locks(three: ClientGroup) -> None:
     client = three.client()
     assert client.lock("l", lock_delay=60.0).acquire(timeout=MAX_WAIT)
     client.stop()
     hold = three.leader().lock("l").acquire(timeout=MAX_WAIT / 2)
-    assert hold is not None, "it was kept back, as if its holder had died"
+    assert hold is not None, "the lock-delay applied, as if the holder had died"
 
 
 def test_a_client_has_one_thread_and_installs_no_signal_handlers(three: ClientGroup) -> None:
@@ -135,18 +135,18 @@ def test_a_forked_child_gets_forked_error(three: ClientGroup) -> None:
             status = 0 if not hold.held() else 2
         finally:
             os._exit(status)
-    assert os.waitpid(child, 0)[1] == 0, "the child was not told, or believes that it holds the lock"
+    assert os.waitpid(child, 0)[1] == 0, "the child got no ForkedError, or its hold is valid"
     client.config["k"] = 2
-    assert hold.held(), "the parent was disturbed"
+    assert hold.held(), "the parent lost its lock"
 
 
-def test_two_clients_of_one_name_do_not_end_each_other(three: ClientGroup) -> None:
+def test_two_clients_with_the_same_name_keep_their_own_sessions(three: ClientGroup) -> None:
     one, other = three.client("twin"), three.client("twin")
     holds = [each.lock(f"lock-{number}").acquire(timeout=MAX_WAIT) for number, each in enumerate((one, other))]
     assert all(hold is not None and hold.held() for hold in holds)
     for number in (0, 1):
-        holders = until(partial(_holders, one, f"lock-{number}"), "what the home is yet to hear")
-        assert [holder.owner for holder in holders] == ["twin"], "users see what is none of their business"
+        holders = until(partial(_holders, one, f"lock-{number}"), "the attached member to apply the grant")
+        assert [holder.owner for holder in holders] == ["twin"], "the owner is not the plain client name"
 
 
 def _holders(client: PartitionableClient, name: str) -> tuple[coord.Holder, ...]:
@@ -154,7 +154,7 @@ def _holders(client: PartitionableClient, name: str) -> tuple[coord.Holder, ...]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What it knows.
+# Status, membership and reads.
 
 
 def test_status_and_members(three: ClientGroup) -> None:
@@ -191,7 +191,7 @@ def test_a_client_changes_the_membership(three: ClientGroup, directory: str) -> 
     assert [member.name for member in client.cluster.members()] == ["a", "b", "c"]
 
 
-def test_home_leader_is_the_leader(three: ClientGroup) -> None:
+def test_home_leader_attaches_to_the_leader(three: ClientGroup) -> None:
     leader = three.leader()
     three.client("finder")
     client = three.client(home="leader")
@@ -199,7 +199,7 @@ def test_home_leader_is_the_leader(three: ClientGroup) -> None:
     if client.home != leader.name:
         until(lambda: client.cluster.leader() == leader.name, "the leader's name")
         three.stop(client.home or other.name)
-        until(lambda: client.home == leader.name, "its new home")
+        until(lambda: client.home == leader.name, "the client to attach to the leader")
     assert client.home == leader.name
 
 
@@ -213,7 +213,7 @@ def test_a_large_map_is_read_in_pages_at_one_revision(three: ClientGroup) -> Non
         with leader.config.transaction() as more:
             for number in range(start, start + 60):
                 more.put(f"p/{number:04}", [0, blob])
-    # What others have written may come to its home a little later.
+    # The client's member may lag behind the leader, so wait for the last write.
     assert client.config.get("p/0599", linearizable=True) is not None
     done = threading.Event()
 
@@ -231,7 +231,7 @@ def test_a_large_map_is_read_in_pages_at_one_revision(three: ClientGroup) -> Non
         for _ in range(10):
             items = dict(client.config.items("p/"))
             assert len(items) == 600
-            assert items["p/0000"][0] == items["p/0599"][0], "two revisions in one reading"
+            assert items["p/0000"][0] == items["p/0599"][0], "one read mixed two revisions"
     finally:
         done.set()
         writer.join()
@@ -266,7 +266,7 @@ def test_reads_are_monotonic_across_members(three: ClientGroup) -> None:
     done.set()
     for thread in threads:
         thread.join()
-    assert not problems, f"it went back: {problems[:3]}"
+    assert not problems, f"a read returned an older value: {problems[:3]}"
     assert len(homes) > 1
 
 
@@ -303,14 +303,17 @@ def test_cached_reads_are_local_and_include_own_writes(three: ClientGroup) -> No
     leader.config["db/url"] = "one"
     leader.config["other"] = 1
     client = three.client(cache=["db/"])
-    until(lambda: client._caller.view.caches.copy_of("db/url", 0) and client.config.get("db/url") == "one", "the copy")
+    until(
+        lambda: client._caller.view.caches.copy_of("db/url", 0) and client.config.get("db/url") == "one",
+        "the cache to be loaded",
+    )
     asked = client._caller.view.remote.counters.frames_sent
     for _ in range(1000):
         assert client.config["db/url"] == "one"
-    assert client._caller.view.remote.counters.frames_sent - asked < 100, "it asked for what it has"
+    assert client._caller.view.remote.counters.frames_sent - asked < 100, "cached reads were sent to the member"
     for number in range(100):
         client.config["db/n"] = number
-        assert client.config["db/n"] == number, "it does not see what it wrote itself"
+        assert client.config["db/n"] == number, "the client did not read its own write"
         with client.config.transaction() as both:
             both.put("db/x", number)
             both.delete("db/n")
@@ -321,21 +324,21 @@ def test_cached_reads_are_local_and_include_own_writes(three: ClientGroup) -> No
     assert sorted(client.config.keys("db/")) == ["db/url", "db/x"] and client.config["other"] == 1
     three.stop(client.home or "a")
     three.leader().config["db/url"] = "three"
-    until(lambda: client.config["db/url"] == "three", "the change at another home")
+    until(lambda: client.config["db/url"] == "three", "the change to arrive through another member")
 
 
 def test_age_and_max_age(three: ClientGroup) -> None:
     three.leader().config["k"] = 1
     client = three.client()
-    until(lambda: client.config.age() < 1.0, "news of how old it is")
-    until(lambda: client.config.get("k", max_age=MAX_WAIT) == 1, "what another wrote")
+    until(lambda: client.config.age() < 1.0, "a recent confirmation of the data's age")
+    until(lambda: client.config.get("k", max_age=MAX_WAIT) == 1, "the leader's write")
     client.cut_off()
     with pytest.raises((coord.TooStale, coord.Unavailable)):
         client.config.get("k", max_age=0.001, timeout=0.2)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Members come and go.
+# Member failures.
 
 
 def test_a_hold_survives_the_loss_of_the_attached_member(make_clients: Callable[..., ClientGroup]) -> None:
@@ -345,7 +348,7 @@ def test_a_hold_survives_the_loss_of_the_attached_member(make_clients: Callable[
     assert hold is not None
     token = hold.token
     three.stop(client.home or "a")
-    until(lambda: client.home in three.nodes, "another home")
+    until(lambda: client.home in three.nodes, "the client to attach to another member")
     assert hold.held() and hold.token == token
     await_renewal(hold)
     assert client.check_sequencer(hold.sequencer, timeout=MAX_WAIT)
@@ -354,7 +357,7 @@ def test_a_hold_survives_the_loss_of_the_attached_member(make_clients: Callable[
 
 
 def test_a_client_returns_to_its_first_member(three: ClientGroup) -> None:
-    """What a client holds stays held, and no call of it fails."""
+    """The client keeps its lock, and none of its calls fails."""
     client = three.client()
     own = client.home
     assert own is not None
@@ -362,7 +365,7 @@ def test_a_client_returns_to_its_first_member(three: ClientGroup) -> None:
     hold = client.lock("lock").acquire()
     assert hold is not None
     three.stop(own)
-    until(lambda: client.home not in (None, own), "another home")
+    until(lambda: client.home not in (None, own), "the client to attach to another member")
     client.config["elsewhere"] = 1
     three.start(own)
 
@@ -370,7 +373,7 @@ def test_a_client_returns_to_its_first_member(three: ClientGroup) -> None:
         client.config.update("count", lambda count: count + 1, default=0)
         return client.home == own
 
-    until(returned, "it goes back")
+    until(returned, "the client to return to its first member")
     assert hold.held() and client.config["elsewhere"] == 1
     assert client._caller.view.remote.connection.selector.settled
 
@@ -386,7 +389,9 @@ def test_a_waiter_keeps_its_place_when_the_client_changes_members(three: ClientG
     asked = three.leader().lock("l").describe().waiting[0]
     client.move()
     info = three.leader().lock("l").describe()
-    assert [(other.session, other.owner) for other in info.waiting] == [(asked.session, "client")], "it asked twice"
+    assert [(other.session, other.owner) for other in info.waiting] == [(asked.session, "client")], (
+        "the request was queued twice"
+    )
     holder.release()
     waiter.join()
     assert got[0] is not None and got[0].held()
@@ -398,14 +403,14 @@ def test_a_partitioned_holder_stops_before_the_lock_is_granted_again(three: Clie
     hold = client.lock("l", lock_delay=0.0).acquire(timeout=MAX_WAIT)
     assert hold is not None
     client.cut_off()
-    # What had arrived before has been read by now: nothing renews it any more.
+    # After this call, the client has handled all earlier responses, so nothing extends its lease.
     client._caller.running_loop().call(lambda: None, MAX_WAIT)
     ends_at = clock() + hold.remaining()
     other = three.leader().lock("l").acquire(timeout=MAX_WAIT)
-    assert other is not None and ends_at < clock(), "two held it"
+    assert other is not None and ends_at < clock(), "the two holds overlapped"
     assert not hold.held()
     client.reconnect()
-    until(lambda: hold.lost.is_set(), "word of the loss")
+    until(lambda: hold.lost.is_set(), "the loss to be reported")
     until(lambda: client.session.state == client.session.VALID, "another session")
     other.release()
     assert client.lock("l").acquire(timeout=MAX_WAIT)
@@ -458,7 +463,7 @@ def test_writes_happen_once_while_the_client_changes_members(three: ClientGroup)
 
     def disturb() -> None:
         while not done.wait(0.05):
-            client.move()  # not before it has come home: on a busy machine it would never get to write
+            client.move()  # waits for the attach, or a client on a busy machine would never write
 
     disturber = threading.Thread(target=disturb)
     disturber.start()
@@ -468,7 +473,7 @@ def test_writes_happen_once_while_the_client_changes_members(three: ClientGroup)
         client.config.update("n", lambda value: value + 1, default=0, timeout=MAX_WAIT)
     done.set()
     disturber.join()
-    assert revisions == sorted(set(revisions)), "not in the order in which they were asked for"
+    assert revisions == sorted(set(revisions)), "the writes were reordered"
     assert client.config.get("n", linearizable=True) == rounds
     versions = {client.config.entry(f"k{number}").version for number in range(rounds)}
     assert versions == {1}, "something was written twice"
@@ -497,13 +502,13 @@ def test_an_election_between_clients_and_members(three: ClientGroup) -> None:
     observation = other.election("job").observe(lambda leader: observed.append(None if leader is None else leader.name))
     with one.election("job", value={"port": 1}).lead(timeout=MAX_WAIT) as leadership:
         assert leadership.held()
-        leader = until(lambda: other.election("job").leader(), "what its home is yet to hear")
+        leader = until(lambda: other.election("job").leader(), "the attached member to apply the election")
         assert (leader.name, leader.value) == ("one", {"port": 1})
         leadership.update_value({"port": 2})
         until(lambda: (found := other.election("job").leader()) and found.value == {"port": 2}, "the new value")
     with other.election("job").lead(timeout=MAX_WAIT):
-        until(lambda: observed[-1:] == ["other"], "the news")
-    until(lambda: observed[-1] is None, "the news that nobody leads")
+        until(lambda: observed[-1:] == ["other"], "the observer to see the second leader")
+    until(lambda: observed[-1] is None, "the observer to see that there is no leader")
     assert [name for name in observed if name] == ["one", "other"] or observed.count("one") >= 1
     observation.close()
 
@@ -534,7 +539,7 @@ def test_a_missed_beat_suspends_the_session(three: ClientGroup) -> None:
     states: list[str] = []
     client.session.on_change(states.append)
     client.session.beat(within=0.2)
-    until(lambda: client.session.SUSPENDED in states, "its end, as nobody beats")
+    until(lambda: client.session.SUSPENDED in states, "the session to be suspended after the missed beat")
     client.session.beat(within=float("inf"))
     until(lambda: client.session.state == client.session.VALID, "a session again")
 
@@ -545,10 +550,10 @@ def test_ephemeral_keys_are_deleted_when_the_client_stops(three: ClientGroup) ->
     leader = three.leader()
     until(lambda: "here" in leader.config, "the key")
     client.stop()
-    until(lambda: "here" not in leader.config, "its end")
+    until(lambda: "here" not in leader.config, "the key to be deleted")
 
 
 def test_an_entry_reports_its_remaining_ttl(three: ClientGroup) -> None:
     client = three.client()
     client.config.put("passes", 1, ttl=2 * MAX_WAIT)
-    assert until(lambda: client.config.entry("passes").expires, "it knows the group's time") > MAX_WAIT
+    assert until(lambda: client.config.entry("passes").expires, "the client to learn the cluster time") > MAX_WAIT

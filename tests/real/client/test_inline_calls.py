@@ -51,7 +51,7 @@ def test_an_inline_call_needs_no_background_thread(client):
         assert config.delete("k", **LONG)
 
 
-def test_an_answer_of_many_pieces(client, monkeypatch):
+def test_an_inline_read_receives_a_large_response(client, monkeypatch):
     written = {f"big/{number}": os.urandom(60_000) for number in range(12)}
     for key, value in written.items():
         client.config[key] = value
@@ -63,7 +63,7 @@ def test_an_answer_of_many_pieces(client, monkeypatch):
 def test_an_inline_write_is_visible_despite_the_cache(three, client):
     cached = three.client("cached", cache=["k"])
     cached.config.put("k", 1)
-    until(lambda: cached._caller.view.caches.copy_of("k", 0) is not None, "the cache has it")
+    until(lambda: cached._caller.view.caches.copy_of("k", 0) is not None, "the key to be cached")
     with blocked_loop(cached):
         cached.config.put("k", 2, **LONG)
         assert cached.config.get("k", **LONG) == 2
@@ -80,7 +80,7 @@ def test_a_write_that_was_not_answered_in_time_is_done_once(three, client, monke
     with ThreadPoolExecutor(1) as pool:
         with blocked_loop(three.leader()):
             put = pool.submit(client.config.put, "once", 1, **LONG)
-            until(lambda: engine(client).numbering.unanswered(), "the background thread has it")
+            until(lambda: engine(client).numbering.unanswered(), "the background thread to take over the write")
         put.result(MAX_WAIT)
     assert client.config.entry("once", linearizable=True).version == 1
 
@@ -93,7 +93,8 @@ def test_an_inline_call_does_not_wait_for_a_stopped_member(three, client, who, m
     with ThreadPoolExecutor(1) as pool:
         put = pool.submit(client.config.put, "once", 1, **LONG)
         until(
-            lambda: any(known.inline_call for known in list(engine(member).service.clients.values())), "the home has it"
+            lambda: any(known.inline_call for known in list(engine(member).service.clients.values())),
+            "the attached member to receive the call",
         )
         (member if who == "home" else leader).stop(0.0)
         leader.network.deaf = False
@@ -122,7 +123,7 @@ def test_ctrl_c_at_any_line(client):
         try:
             return at_line(number, interrupt, partial(client.config.put, f"at/{next(keys)}", 1, **LONG))
         except KeyboardInterrupt:
-            until(lambda: not len(numbering), "it is given up")
+            until(lambda: not len(numbering), "the write to be abandoned")
         client.config.put("k", number, **LONG)
         assert client.config.get("k", **LONG) == number
         assert not numbering._ended and threading.get_ident() not in gil._waiters
@@ -135,7 +136,7 @@ def test_ctrl_c_at_any_line(client):
 
 
 def test_a_signal_handler_that_writes_at_any_line(client):
-    """The second write may find the connection gone and dial another, and so displace the first at the home."""
+    """The handler's write may open a second connection, which then replaces the first one at the member."""
     config, numbering = client.config, engine(client).numbering
 
     def handler(key):
@@ -169,7 +170,7 @@ def test_a_signal_handler_that_outlasts_the_window_of_the_session(client, monkey
     assert (client.config.entry("once").version, client.config["k"]) == (1, 2 * WINDOW - 1)
 
 
-def test_a_stop_in_the_middle_does_not_deny_the_write(three, client, monkeypatch):
+def test_a_stop_during_an_inline_write_raises_outcome_unknown(three, client, monkeypatch):
     exchange = inline_connection.InlineConnection.exchange
     monkeypatch.setattr(
         inline_connection.InlineConnection, "exchange", lambda *given: exchange(*given) and client.stop()
@@ -184,7 +185,7 @@ def test_the_inline_connection_is_separate_and_closes_with_the_client(three, cli
     direct = three.nodes[client.home].network._direct
     assert len(direct.accepted) == direct.paired_count + 1
     client.stop()
-    until(lambda: len(direct.accepted) == direct.paired_count, "it is closed")
+    until(lambda: len(direct.accepted) == direct.paired_count, "the inline connection to be closed")
 
 
 def test_a_forked_child_leaves_the_inline_connection_to_its_parent(client):

@@ -20,7 +20,7 @@ from support.member_processes import Group, MemberProcess
 from support.node_group import await_renewal
 from support.waiting import MAX_WAIT, until
 
-#: COORD_SECONDS=120 takes members away for two minutes.
+#: COORD_SECONDS=120 injects faults for two minutes.
 SECONDS = float(os.environ.get("COORD_SECONDS", "4"))
 SEED = int(os.environ.get("COORD_SEED", "1"))
 OPTIONS: dict[str, Any] = {"heartbeat": 0.05, "election_timeout": (0.3, 0.6), "session_ttl": 2.0}
@@ -28,7 +28,7 @@ OPTIONS: dict[str, Any] = {"heartbeat": 0.05, "election_timeout": (0.3, 0.6), "s
 
 @pytest.fixture
 def ttl(request: pytest.FixtureRequest) -> float:
-    """Of the clients' sessions: short, unless the test says otherwise."""
+    """The session TTL of the clients. It is short unless the test parametrizes it."""
     return float(getattr(request, "param", OPTIONS["session_ttl"]))
 
 
@@ -71,7 +71,7 @@ class History:
             hold = lock.acquire(timeout=1.0)
             if hold is None:
                 continue
-            # Whoever still holds it by its own clock at the moment this one was granted it would be a second holder.
+            # Another hold that is still valid by its own clock at the time of this grant would be a second holder.
             with self.lock:
                 self.grants += 1
                 try:
@@ -96,7 +96,7 @@ def inject_faults(group: Group, rng: random.Random, history: History) -> int:
     """Kill or pause one member at a time and bring it back, until the clients have done enough work."""
     end, count = time.monotonic() + SECONDS, 0
     while time.monotonic() < end or history.added <= 20 or history.grants <= 5:
-        assert time.monotonic() < end + MAX_WAIT, "nothing goes on"
+        assert time.monotonic() < end + MAX_WAIT, "the clients make no progress"
         member = rng.choice(list(group.alive))
         count += 1
         if rng.random() < 0.6:
@@ -128,7 +128,7 @@ def test_clients_stay_correct_while_members_are_killed_and_paused(
         history.over.set()
         for thread in work:
             thread.join(MAX_WAIT)
-    assert not any(thread.is_alive() for thread in work), "somebody hangs"
+    assert not any(thread.is_alive() for thread in work), "a client thread hangs"
     assert not history.problems, history.problems
     assert history.tokens == sorted(set(history.tokens)), "tokens do not rise"
     value = clients[0].config.get("n", linearizable=True, timeout=MAX_WAIT)
@@ -136,7 +136,7 @@ def test_clients_stay_correct_while_members_are_killed_and_paused(
         f"{value} after {history.added} additions and {history.unknown} that may have happened"
     )
     until(lambda: seen[-1:] == [value], "the watch to have seen the last change")
-    assert seen == sorted(set(seen)), "the watch went back"
+    assert seen == sorted(set(seen)), "the watch repeated or reordered values"
     watch.close()
     print(
         f"\n{count} members taken away: {history.added} additions, {history.unknown} unknown, {history.grants} grants, "
@@ -148,7 +148,7 @@ def kill_attached_member(group: Group, client: PartitionableClient) -> MemberPro
     """Kill the client's member, wait until the client has attached to another, and return the killed one."""
     home = next(member for member in group.alive if member.name == client.home)
     home.kill()
-    until(lambda: client.home not in (None, home.name), "another home")
+    until(lambda: client.home not in (None, home.name), "the client to attach to another member")
     return home
 
 

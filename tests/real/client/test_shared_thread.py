@@ -65,7 +65,7 @@ def test_clients_start_and_stop_concurrently(connect):
 def test_an_internal_error_ends_only_its_client(connect):
     broken, other = connect(), connect()
     broken._caller.loop.post(lambda: 1 / 0)
-    until(lambda: not broken._caller.loop.running, "its end")
+    until(lambda: not broken._caller.loop.running, "the broken client to stop")
     with pytest.raises(coord.CoordError, match="internal error"):
         broken.config["k"] = 1
     assert other.config.put("k", 2)

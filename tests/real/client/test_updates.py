@@ -21,7 +21,7 @@ def test_a_slow_updater_does_not_starve(three: ClientGroup) -> None:
     done, over = [0] * len(clients), threading.Event()
 
     def slow(count: int) -> int:
-        time.sleep(0.02)  # long enough for the others to be first each time
+        time.sleep(0.02)  # long enough for another client to write first each time
         return count + 1
 
     def work(number: int) -> None:
@@ -33,7 +33,7 @@ def test_a_slow_updater_does_not_starve(three: ClientGroup) -> None:
     for thread in threads:
         thread.start()
     try:
-        until(lambda: done[0] >= 3 and all(done), "everybody's turn")
+        until(lambda: done[0] >= 3 and all(done), "every client to complete its updates")
     finally:
         over.set()
         for thread in threads:
@@ -71,12 +71,12 @@ def test_the_update_lock_is_released_after_an_error(three: ClientGroup) -> None:
         if len(calls) == 1:
             three.leader().config["count"] = 10
             return 1
-        assert client.lock(UPDATE_LOCK).locked(), "it was beaten, and does not queue"
+        assert client.lock(UPDATE_LOCK).locked(), "the retry does not hold the update lock"
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         client.config.update("count", add)
-    until(lambda: not client.lock(UPDATE_LOCK).locked(), "it is free again")
+    until(lambda: not client.lock(UPDATE_LOCK).locked(), "the update lock to be released")
 
 
 def test_a_key_of_another_session_is_not_waited_for(three: ClientGroup) -> None:

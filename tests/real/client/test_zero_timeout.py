@@ -265,7 +265,7 @@ def test_commands(directory: str) -> None:
         assert here.config.get("k", linearizable=True) == 1
 
 
-#: Covered by the tests above that use no table. `FenceGuard.sqlite` passes its timeout to SQLite; see `test_fence.py`.
+#: Covered by the tests above that use no table. `FenceGuard.sqlite` is covered in `tests/real/fencing/test_guards.py`.
 SEPARATE = {
     *("ConfigMap.put_async", "ConfigMap.compare_and_set_async", "ConfigMap.delete_async", "RegisterUnknown.resolve"),
     *("Barrier.wait", "DoubleBarrier.enter", "DoubleBarrier.leave", "FenceGuard.sqlite"),

@@ -104,7 +104,7 @@ def test_ephemeral_keys_belong_to_one_member(three: Group) -> None:
     calls: list[int] = []
     with pytest.raises(coord.Conflict, match="another live session"):
         b.update("owned", calls.append)
-    assert calls == [1], "there is nothing to wait for"
+    assert calls == [1], "update retried although the key belongs to another session"
     assert b.setdefault("owned", 5) == 1
     assert "fine" not in b
     assert b.delete("owned") is True
@@ -125,7 +125,7 @@ def test_ephemeral_keys_are_deleted_when_their_member_stops(three: Group) -> Non
         assert next(watch).kind == "delete"
     assert other.config["plain"] == 1
     sessions = other._caller.running_loop().engine.machine.session_ttls().values()
-    assert sorted(owner for owner, _ in sessions) == sorted(three.nodes), "and it opened no other session"
+    assert sorted(owner for owner, _ in sessions) == sorted(three.nodes), "the stopped member left a session behind"
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
@@ -139,7 +139,7 @@ def test_writes_apply_exactly_once_after_a_partition_longer_than_the_session_ttl
     # This write is in flight when the session expires, and must not be applied twice.
     waiting = cut.config.put_async("waiting", 1)
     until(lambda: other.config.get("owned") is None, "the end of the session")
-    assert cut.config["owned"] == 1, "a local read does not know"
+    assert cut.config["owned"] == 1, "the partitioned member no longer has the key"
     cut.reconnect()
     assert cut.config.update("count", lambda count: count + 1) == 1
     assert waiting.exception(MAX_WAIT) is None
@@ -173,7 +173,7 @@ def test_a_member_whose_session_opened_and_expired_during_a_partition_writes_aga
     session: int = loop.call(reopen, MAX_WAIT)
     assert session != first
     machine = leader._caller.running_loop().engine.machine
-    if until(lambda: machine.has_session(session) or cut.status().leader is None, "the open"):
+    if until(lambda: machine.has_session(session) or cut.status().leader is None, "the new session to be opened"):
         cut.network.mute = True
     until(lambda: not machine.has_session(session), "the end of the session")
     for number in range(5):
@@ -188,7 +188,7 @@ def test_without_a_quorum_reads_are_local_and_writes_raise_unavailable(three: Gr
     lone = three.followers()[0]
     lone.config["k"] = 1
     three.stop(*[name for name in three.nodes if name != lone.name])
-    until(lambda: lone.status().leader is None, "it to miss its leader")
+    until(lambda: lone.status().leader is None, "the member to notice the loss of its leader")
     assert lone.config["k"] == 1
     assert dict(lone.config.items()) == lone.config.snapshot() == {"k": 1}
     assert lone.status().quorum_ok is False
@@ -209,13 +209,13 @@ def test_without_a_quorum_reads_are_local_and_writes_raise_unavailable(three: Gr
         assert caught.value.leader is None
     error = lone.config.put_async("k", 3, timeout=0.2).exception(MAX_WAIT)
     assert isinstance(error, coord.Unavailable)
-    until(lambda: lone.config.age() > 0.3, "age")
+    until(lambda: lone.config.age() > 0.3, "the data to age")
     with pytest.raises(coord.TooStale):
         lone.config.get("k", max_age=0.2)
     assert lone.config.get("k", max_age=1e6) == 1
 
 
-def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
+def test_a_write_that_raised_unavailable_has_no_effect(make_group: Callable[..., Group]) -> None:
     """A write that raised `Unavailable` is never applied, even after the quorum returns."""
     group = make_group(durable=True, options=QUICK)
     group.start("a", "b")
@@ -223,7 +223,7 @@ def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
     a = group.nodes["a"]
     a.config["k"] = 0
     group.stop("b")
-    until(lambda: a.status().leader is None, "a to miss its majority")
+    until(lambda: a.status().leader is None, "a to notice the loss of its majority")
     for number in range(1, 6):
         with pytest.raises(coord.Unavailable):
             a.config.put("k", number, timeout=0.05)
@@ -237,7 +237,7 @@ def test_unavailable_had_no_effect(make_group: Callable[..., Group]) -> None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_outcome_unknown_that_did_happen(three: Group, leader: PartitionableNode) -> None:
+def test_a_write_with_an_unknown_outcome_may_be_applied(three: Group, leader: PartitionableNode) -> None:
     """The followers have the write, but the leader does not receive their acknowledgements."""
     followers = three.followers()
     leader.config["k"] = 0
@@ -259,8 +259,8 @@ def has_version(node: coord.Node, version: int) -> coord.Entry | None:
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
-def test_outcome_unknown_that_did_not_happen(three: Group, leader: PartitionableNode) -> None:
-    """The leader has the write alone, and another leader overwrites it. The caller gave up, so it is not sent again."""
+def test_a_write_with_an_unknown_outcome_may_be_discarded(three: Group, leader: PartitionableNode) -> None:
+    """Only the leader has the write, and the next leader discards it. After the timeout, it is not sent again."""
     followers = three.followers()
     leader.config["k"] = 0
     leader.cut_off()
@@ -287,13 +287,13 @@ def test_a_write_in_flight_survives_a_change_of_leader(three: Group, leader: Par
     assert theirs.exception(MAX_WAIT) is None
     leader.reconnect()
     revisions = [future.result(MAX_WAIT) for future in waiting]
-    assert revisions == sorted(revisions), "in the order of the calls"
+    assert revisions == sorted(revisions), "the writes were reordered"
     entry = leader.config.entry("k", linearizable=True)
     assert entry is not None and (entry.value, entry.version) == (3, 4)
 
 
 def test_writes_are_exactly_once_and_in_order_while_leadership_moves(three: Group) -> None:
-    """Every member appends to a list of its own, while the leadership is handed round."""
+    """Every member writes increasing numbers to its own key, while the leadership is transferred five times."""
     three.leader()
     stop, counts, failed = threading.Event(), dict.fromkeys(three.nodes, 0), []
 
@@ -324,7 +324,7 @@ def test_writes_are_exactly_once_and_in_order_while_leadership_moves(three: Grou
     assert failed == []
     for name, count in counts.items():
         entry = three.leader().config.entry(name, linearizable=True)
-        assert entry is not None and (entry.value, entry.version) == (count, count), "each once"
+        assert entry is not None and (entry.value, entry.version) == (count, count), "a write was lost or duplicated"
     converged(*three.nodes.values())
 
 

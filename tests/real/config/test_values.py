@@ -38,7 +38,7 @@ def test_a_value_that_cannot_be_stored(node: coord.Node, value: Any, text: str) 
     assert node.config.put("other", 2) == before + 1
 
 
-def test_a_value_inside_itself(node: coord.Node) -> None:
+def test_a_value_that_contains_itself_is_rejected(node: coord.Node) -> None:
     value: list[Any] = []
     value.append(value)
     with pytest.raises(ValueError, match="contains itself"):
@@ -74,7 +74,7 @@ def test_invalid_keys(node: coord.Node, key: Any, error: type[Exception], text: 
 def test_a_value_too_large(node: coord.Node) -> None:
     with pytest.raises(coord.QuotaExceeded, match="65536"):
         node.config["k"] = b"x" * 70_000
-    # Larger than any frame or batch may be: refused before it is sent.
+    # This exceeds the limits of frames and batches, so it is rejected before it is sent.
     with pytest.raises((coord.QuotaExceeded, ValueError), match="bytes"):
         node.config["k"] = b"x" * (8 << 20)
     assert "k" not in node.config

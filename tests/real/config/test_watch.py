@@ -106,7 +106,7 @@ def test_a_watch_continues_after_a_snapshot_is_installed(make_group: Callable[..
     for number in range(200):
         writer["changed"] = number
     leader = group.leader(among=others)
-    until(lambda: leader.status().first_index > 100, "a shorter log")
+    until(lambda: leader.status().first_index > 100, "the log to be compacted")
     late.reconnect()
     until(lambda: late.config.get("changed") == 199, "the late member")
     assert late._caller.running_loop().engine.counters.snapshots_installed == 1

@@ -180,7 +180,7 @@ def forker(deployment):
 
 @pytest.fixture
 def expire(entry, forker):
-    """A function that ends the session of a stopped coordinator. A group of one has stopped with it."""
+    """A function that ends the session of a stopped coordinator. It does nothing on `single`, whose group is gone."""
     return (lambda session: None) if entry.name == "single" else forker.expire
 
 
@@ -265,7 +265,7 @@ def lose_session(forker):
         lease = loop.call(lambda: loop.engine.lease, MAX_WAIT)
         forker.expire(lease.session)
         loop.post(loop.engine.own.renew_now)
-        # A refused renewal ends the lease earlier, but until now a write would still be sent in the old session.
+        # A refused renewal ends the lease earlier, but writes use the old session until the lease is replaced.
         until(lambda: loop.engine.lease is not lease, "the end of the session")
         loop.call(lambda: None, MAX_WAIT)
 

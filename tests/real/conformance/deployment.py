@@ -74,7 +74,10 @@ def is_newest(entry: EntryPoint, config: coord.ConfigMap, revision: int) -> bool
 
 
 class Deployment(ExitStack):
-    """What the tests of one entry point share. Each test has it to itself, and begins with an empty map."""
+    """The resources that the tests of one entry point share.
+
+    One test uses them at a time, and starts with an empty map.
+    """
 
     #: The data directory through which `coord` commands reach the group; None if they cannot.
     data_dir: Path | None = None
@@ -89,7 +92,7 @@ class Deployment(ExitStack):
         self.directory = Path(self.enter_context(directory))
 
     def start(self) -> None:
-        """Start what all tests share."""
+        """Start the shared members or servers."""
 
     def begin_test(self) -> coord.Coordinator:
         """Return the started coordinator under test."""
@@ -103,7 +106,7 @@ class Deployment(ExitStack):
         raise NotImplementedError
 
     def expire(self, session: int) -> None:
-        """End `session` now, as if the group had not heard from its owner for too long."""
+        """End `session` now, as if its renewals had not reached the group."""
         raise NotImplementedError
 
 

@@ -1,4 +1,7 @@
-"""The members that only `coord.aio` has. Cancellation and the event loop: `tests/real/aio`."""
+"""The attributes and methods that only `coord.aio` has.
+
+`tests/real/aio` covers cancellation and the event loop.
+"""
 
 from __future__ import annotations
 

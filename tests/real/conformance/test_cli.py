@@ -81,7 +81,7 @@ def test_keys_and_values(here, cli):
     revision = int(cli("put", "db/command", "-", "--json", "--ttl", 1000, stdin=cli("get", "db/library", "--json")))
     copy = here.config.entry("db/command", linearizable=True)
     assert (copy.value, copy.revision) == (value, revision)
-    until(lambda: here.config.entry("db/command").expires, "its ttl")
+    until(lambda: here.config.entry("db/command").expires, "the key's ttl")
     assert cli.json("ls", "db/") == here.config.keys("db/") == ["db/command", "db/library"]
     cli("put", "db/command", "text", "--if-revision", entry.revision, code=1)
     cli("delete", "db/library", "--if-revision", revision, code=1)
@@ -105,13 +105,13 @@ def test_watches(here, cli):
     until(lambda: watched()[-1:] == expected[-1:], "the command to show the last event")
 
 
-def test_the_group(here, cli):
+def test_members_and_leader_match_the_library(here, cli):
     assert [row["name"] for row in cli.json("members")] == [member.name for member in here.cluster.members()]
     assert cli.json("leader")["leader"] == here.cluster.leader()
 
 
 @pytest.mark.posix
-def test_a_lock_of_the_library(here, cli, name):
+def test_the_command_sees_a_lock_that_the_library_holds(here, cli, name):
     with here.lock(name, shared=True) as hold:
         assert here.name in cli("lock", "run", "--no-wait", name, program=["true"], code=5)
         assert "permits" in cli("lock", "run", "--permits", 2, name, program=["true"], code=2)
@@ -125,7 +125,7 @@ def test_a_lock_of_the_library(here, cli, name):
 
 
 @pytest.mark.posix
-def test_a_lock_of_the_command(here, cli, name):
+def test_the_library_sees_a_lock_that_the_command_holds(here, cli, name):
     def meanwhile(environment):
         assert here.check_sequencer(environment["COORD_SEQUENCER"])
         (holder,) = here.lock(name).describe().holders

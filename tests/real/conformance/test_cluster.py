@@ -42,7 +42,7 @@ def test_members_and_leader(entry, deployment, here):
 
 
 @pytest.mark.needs("cluster")
-def test_changes_that_make_no_sense_are_refused(here):
+def test_invalid_changes_are_refused(here):
     cluster = here.cluster
     for change, message in (
         (lambda: cluster.add("c", "tcp://127.0.0.1:1"), "already a member"),

@@ -82,6 +82,6 @@ def test_a_new_member_is_reported(monkeypatch):
     assert all(each in reported for each in (["Node", "novel"], ["Lock", "novel"], ["Register", "popitem"]))
 
 
-def test_the_lists_of_exceptions_name_what_exists():
+def test_the_lists_of_exemptions_have_no_stale_names():
     assert set(coord.__all__) >= NOT_HANDLES
     assert all(hasattr(getattr(coord, kind), name) for kind, names in INTERNAL.items() for name in names)

@@ -139,7 +139,7 @@ def test_leader_only_and_on_leader_campaign_by_themselves(here, other, fork, nam
     blocker.close()
     received = [calls.get(timeout=MAX_WAIT) for _ in range(2)]
     assert received == [("first", tick()), ("second", tick())]
-    assert election_lock(here, "leader").queue == [], "they share one candidate"
+    assert election_lock(here, "leader").queue == [], "the decorators did not share one candidate"
     here.stop()
     with pytest.raises(coord.ClosedError):
         job()
@@ -172,7 +172,7 @@ def decorators(here, name):
     return here.locked(name), here.once(name, key=lambda: next(keys)), here.leader_only(name)
 
 
-def test_a_decorated_function_accepts_the_arguments_that_it_shows(here, name, decorators):
+def test_a_decorated_function_accepts_the_arguments_of_its_signature(here, name, decorators):
     def holder(self, hold, place, copies=1):
         """Writes it."""
         return self, hold.held(), place, copies
@@ -225,7 +225,7 @@ def test_functions_that_cannot_be_run_are_rejected(here, name, decorators, entry
             here.locked(name)(function)
 
 
-def test_a_result_that_has_not_run_is_an_error(here, name, decorators, entry):
+def test_returning_a_generator_or_an_unawaited_coroutine_is_an_error(here, name, decorators, entry):
     async def coroutine():
         pytest.fail("it ran after the release")
 

@@ -156,7 +156,7 @@ def test_a_volunteer_leads_until_it_resigns(here, other, name):
     assert not successor.is_leader
     assert election.resign() and not election.is_leader
     until(lambda: successor.is_leader)
-    assert election_lock(here, name).queue == [], "it does not campaign again by itself"
+    assert election_lock(here, name).queue == [], "the candidate campaigned again after it resigned"
     election.volunteer()
     assert successor.close()
     until(lambda: election.is_leader)

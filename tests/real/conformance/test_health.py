@@ -41,7 +41,7 @@ def test_health_before_the_start_and_after_the_stop(entry, create):
     here = create()
     health = here.health()
     assert health.alive() == ""
-    assert "not started" in health.ready() and "not started" in health.leads(), "a probe does not start it"
+    assert "not started" in health.ready() and "not started" in health.leads(), "a probe started the coordinator"
     assert "not started" in json.loads(health.report())["problem"]
     with here:
         until(lambda: health.ready() == "", "readiness")

@@ -123,7 +123,7 @@ def test_jeopardy_is_reported_while_another_hook_works(here, name):
     election, warned = here.election(name), SimpleQueue()
     election.on_jeopardy(lambda leadership: warned.put(leadership))
     work = Stubborn(election)
-    # Report the state directly: it takes most of `session_ttl` to come about. tests/simulated covers when it does.
+    # Report the state directly, because reaching it takes most of `session_ttl`. tests/simulated covers the timing.
     loop = caller_of(sync(here)).running_loop()
     loop.post(lambda: [watcher(loop.engine.lease, JEOPARDY) for watcher in list(loop.engine.own.watchers)])
     assert warned.get(timeout=MAX_WAIT) is work.leadership
@@ -160,7 +160,7 @@ def test_a_hook_may_resign_and_does_not_wait_for_itself(here, other, name, metho
     def end(leadership):
         try:
             results.append(getattr(election, method)())
-        except asyncio.CancelledError:  # which is how an asynchronous hook is told to stop
+        except asyncio.CancelledError:  # an async hook is stopped by cancellation
             results.append(False)
 
     election.volunteer()
@@ -180,11 +180,11 @@ def test_work_that_outlives_its_leadership_is_reported(here, other, name, lose_s
     logs.flush(MAX_WAIT)
     errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     (report,) = [error for error in errors if name in error]
-    if not entry.is_aio:  # where this test's hook runs outside the task that awaits it
+    if not entry.is_aio:  # on aio, this test's hook runs outside the task that awaits it
         assert "assert self.may_end.wait(MAX_WAIT)" in report, "the report shows where the work is"
     with other.election(name).lead(timeout=MAX_WAIT):
         assert not election.is_leader
-        assert election_lock(here, name).queue == [], "it does not campaign while the old work runs"
+        assert election_lock(here, name).queue == [], "the candidate campaigned during its old work"
         work.may_end.set()
         assert terms.reasons(1) == ["expired"]
     until(lambda: election.is_leader, "another term")
@@ -252,7 +252,7 @@ def test_a_hook_may_stop_its_coordinator(here, name, expire):
         stopped.set()
 
     election.volunteer()
-    assert stopped.wait(MAX_WAIT), "it waits for itself"
+    assert stopped.wait(MAX_WAIT), "stop() waits for the hook that called it"
     assert terms.reasons(1) == ["closed"]
     expire(session)
 

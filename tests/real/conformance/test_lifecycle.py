@@ -113,7 +113,7 @@ def test_an_open_handle_starts_at_first_use_and_again_after_a_stop(create, fork)
     here.config.put("ephemeral", 1, ephemeral=True)
     hold = here.lock("lock").acquire()
     session, token = here.session.id, hold.token
-    assert here.start().session.id == session, "it runs already"
+    assert here.start().session.id == session, "start() restarted a running handle"
     here.stop()
     with pytest.raises(coord.ClosedError, match="stopped"):
         here.config["kept"]
@@ -141,7 +141,7 @@ def test_stop_ends_the_session_every_wait_and_every_later_call(entry, here, othe
         assert [type(call.exception(MAX_WAIT)) for call in blocked] == [coord.ClosedError] * 2
     here.stop()
     assert (here.wait(), hold.held()) == (True, False)
-    if entry.name != "single":  # whose group is gone
+    if entry.name != "single":  # on `single`, the group has stopped too
         assert other.config.get("k", linearizable=True) is None
         assert taken.held() and other.lock(prefix).acquire(blocking=False)
     for call in calls(entry, here):

@@ -44,7 +44,7 @@ def interrupted(action):
         except KeyboardInterrupt:
             pass
         else:
-            assert line > 12, "it was never interrupted"
+            assert line > 12, "too few lines of the action were interrupted"
             return
         finally:
             sys.settrace(before)

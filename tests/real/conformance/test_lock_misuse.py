@@ -89,7 +89,7 @@ def test_invalid_sequencers(here):
 
 
 def test_a_sequencer_that_no_hold_can_have_is_not_valid(here):
-    """A service checks the text that its callers send."""
+    """A service passes untrusted strings from its callers to `check_sequencer`."""
     cluster = here.status().cluster_id
     large = "9" * 19
     for rest in (f"{large}:{'f' * 16}:{large}:lock", f"1:1:1:{'x' * 256}", f"1:1:1:{'x' * 100_000}", "1:1:1:\ud800"):
@@ -111,7 +111,7 @@ def test_handles_must_agree_on_the_permits(here, name):
 # -- acquiring twice
 
 
-def test_a_handle_holds_once(here, name):
+def test_a_handle_cannot_acquire_twice(here, name):
     lock = here.lock(name)
     hold = lock.acquire()
     for call in (lock.acquire, lock.__enter__, partial(lock.acquire, False), partial(lock.acquire, timeout=MAX_WAIT)):

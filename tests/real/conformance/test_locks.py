@@ -176,7 +176,7 @@ def test_a_block_may_end_on_another_thread(here, name):
     assert idle(here, name) and not any(block.handle is lock for each in blocks._open.values() for block in each)
 
 
-def test_many_threads_are_never_inside_together(here, name, size):
+def test_many_threads_never_hold_the_lock_together(here, name, size):
     inside, tokens = threading.Lock(), []
 
     def work():
@@ -195,7 +195,7 @@ def test_many_threads_are_never_inside_together(here, name, size):
     assert idle(here, name)
 
 
-def test_threads_take_turns_in_the_block_of_one_handle(here, name):
+def test_threads_exclude_each_other_in_the_block_of_one_handle(here, name):
     lock, inside, tokens = here.lock(name), threading.Lock(), []
 
     def work():
@@ -237,7 +237,7 @@ def test_release_inside_a_block_releases_the_hold_of_that_block(here, name):
     assert not lock.describe().holders
 
 
-def test_another_thread_may_wait_while_this_one_is_inside(here, name):
+def test_another_thread_may_wait_while_this_one_holds_the_lock(here, name):
     with here.lock(name):
         waiter = enqueue(here.lock(name))
     waiter.result(MAX_WAIT).release()
@@ -451,7 +451,7 @@ def test_a_block_reports_the_loss_unless_it_raises(here, name, lose_session):
         raise KeyError("from the block")
 
 
-def test_a_lost_lock_stays_closed_for_its_delay(here, other, name, lose_session):
+def test_a_lost_lock_is_unavailable_during_its_lock_delay(here, other, name, lose_session):
     take(here, name, lock_delay=60)
     take(here, f"{name}-fenced", fenced=True)
     lose_session(here)
@@ -460,7 +460,7 @@ def test_a_lost_lock_stays_closed_for_its_delay(here, other, name, lose_session)
         assert coordinator.lock(name).acquire(blocking=False) is None
     info = catch_up(other).lock(name).describe()
     assert (info.holders, 0 < info.delay <= 120, "a holder was lost" in info.why) == ((), True, True)
-    assert other.lock(name, reclaim=True).acquire(blocking=False) is None, "the delay is not its own"
+    assert other.lock(name, reclaim=True).acquire(blocking=False) is None, "reclaim skipped another owner's delay"
     here.lock(name, reclaim=True).acquire(blocking=False).release()
 
 

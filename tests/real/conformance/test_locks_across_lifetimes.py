@@ -9,7 +9,7 @@ from support.waiting import MAX_WAIT, until
 
 
 class Module:
-    """What an application creates at import."""
+    """The handles and decorated functions that an application creates at import."""
 
     def __init__(self, here, prefix):
         self.lock = here.lock(prefix + "lock", shared=True)
@@ -40,7 +40,7 @@ def test_a_child_that_is_forked_inside_a_block_has_its_own_holds(here, prefix, f
 
 
 @pytest.mark.only_on("open")
-def test_after_a_restart_they_work_and_old_holds_stay_lost(create, prefix):
+def test_handles_work_after_a_restart_and_old_holds_stay_lost(create, prefix):
     here = create()
     module = Module(here, prefix)
     with here:

@@ -90,7 +90,7 @@ def test_invalid_keys_are_rejected(entry, cfg):
         assert key not in cfg
 
 
-def test_nothing_aliases_the_replica(cfg):
+def test_mutating_a_written_or_returned_value_does_not_change_the_map(cfg):
     value = {"list": [1, 2]}
     cfg["k"] = value
     value["list"].append(3)
@@ -177,8 +177,8 @@ def test_compare_and_set(cfg):
 
 
 @pytest.mark.not_on("aio")
-def test_a_conflict_carries_the_entry_however_much_conflicts(cfg):
-    """The group remembers replies, but not unlimited values with them; a conflict has its entry all the same."""
+def test_each_of_many_large_conflicts_carries_the_entry(cfg):
+    """The group stores only a limited amount of values with its replies. Every conflict must still have its entry."""
     value = b"v" * 60_000
     revision = cfg.put("k", value)
     futures = [cfg.compare_and_set_async("k", 1, revision=coord.ABSENT) for _ in range(60)]
@@ -315,7 +315,7 @@ def test_quotas(entry, create):
         if not entry.is_aio:
             with pytest.raises(coord.QuotaExceeded, match="max_batch_bytes"):
                 cfg.put_async("huge", b"x" * 1_500_000)
-        if entry.is_etcd:  # it does not count keys
+        if entry.is_etcd:  # the etcd backend does not enforce max_keys
             return
         cfg["a"], cfg["b"] = 1, 2
         with pytest.raises(coord.QuotaExceeded, match="keys=3"):
@@ -371,7 +371,7 @@ def test_min_revision(entry, cfg):
     for wrong in ("5", -1, 1.0):
         with pytest.raises(ValueError, match="revision"):
             cfg.get("k", min_revision=wrong)
-    assert cfg["k"] == len(written), "the member lives on"
+    assert cfg["k"] == len(written), "a read failed after the invalid arguments"
 
 
 def test_the_age_of_plain_reads_is_bounded(cfg):
@@ -385,7 +385,7 @@ def test_futures(entry, cfg, size):
     count = size(3 * WINDOW)
     puts = [cfg.put_async("k", number) for number in range(count)]
     revisions = [future.result(MAX_WAIT) for future in puts]
-    assert revisions == sorted(set(revisions)), "in the order of the calls"
+    assert revisions == sorted(set(revisions)), "the writes were reordered"
     assert cfg["k"] == count - 1
     swapped = cfg.compare_and_set_async("k", 1, revision=revisions[-1]).result(MAX_WAIT)
     assert swapped == cfg.entry("k").revision and is_newest(entry, cfg, swapped)
@@ -396,7 +396,7 @@ def test_futures(entry, cfg, size):
 
 
 @pytest.mark.not_on("aio")
-def test_callbacks_of_futures_run_elsewhere_and_in_order(here, cfg):
+def test_callbacks_of_futures_run_in_order_on_the_callback_thread(here, cfg):
     threads = set()
     order = []
     done = threading.Event()
@@ -408,7 +408,7 @@ def test_callbacks_of_futures_run_elsewhere_and_in_order(here, cfg):
             done.set()
         raise ValueError("callbacks may raise")
 
-    # Held up behind the first, so that none is done before its callback is added.
+    # The first callback blocks the callback thread until all the other callbacks have been added.
     gate = threading.Event()
     cfg.put_async("k", 0).add_done_callback(lambda _: gate.wait(MAX_WAIT))
     for number in range(100):
@@ -444,7 +444,7 @@ def test_many_threads_share_one_map(size, cfg):
         try:
             for number in range(count):
                 cfg[name] = number
-                assert cfg[name] == number, "reads its own writes"
+                assert cfg[name] == number, "a thread did not read its own write"
         except BaseException as error:
             failed.append(error)
 
@@ -633,7 +633,7 @@ def test_max_age_is_checked(cfg):
 
 
 @pytest.mark.only_on("connect", "cache")
-def test_expires_is_right_on_a_client_that_heard_a_later_time_from_an_earlier_leader(here, cfg):
+def test_expires_is_correct_if_a_previous_leader_reported_a_later_time(here, cfg):
     cfg.put("k", 1, ttl=1000)
     loop = loop_of(here)
     loop.engine.cluster_time += 86_400 * 10**9

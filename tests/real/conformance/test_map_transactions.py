@@ -80,7 +80,7 @@ def test_a_transaction_whose_block_raises_is_not_sent(cfg):
     assert len(cfg) == 0
 
 
-def test_what_a_transaction_refuses(cfg):
+def test_a_transaction_rejects_duplicate_keys_too_many_keys_and_late_changes(cfg):
     t = cfg.transaction()
     t.put("a", 1)
     with pytest.raises(ValueError, match="twice"):

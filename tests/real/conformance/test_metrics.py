@@ -163,7 +163,7 @@ def test_jobs(entry, is_client, create, metrics, fork):
     assert ending - running <= page.by_name("coord_job_duration_seconds_sum")[ODD_NAME] <= time.monotonic() - began
     assert page.by_name("coord_named_lock_holders") == {}
 
-    if not entry.matches("single", "fork"):  # the first has no data directory, and the parent of the second runs on
+    if not entry.matches("single", "fork"):  # `single` has no data directory, and the parent of `fork` keeps running
         here.stop()
         restarted = Metrics()
         here = create(registry=restarted.registry, same_group=True).start()

@@ -29,7 +29,7 @@ def test_a_session_is_valid_and_its_own(here, other):
 
 
 @pytest.mark.smoke
-def test_a_lost_session_takes_its_keys_and_is_replaced(here, other, lose_session):
+def test_a_lost_session_is_replaced_and_its_ephemeral_keys_are_deleted(here, other, lose_session):
     here.config.put("k", 1, ephemeral=True)
     first = here.session.id
     assert other.config.entry("k", linearizable=True).session == first
@@ -71,7 +71,7 @@ def test_on_change_takes_a_function(here):
         here.session.on_change(5)
 
 
-def test_a_missed_beat_costs_the_session(create):
+def test_a_missed_beat_ends_the_session(create):
     with create(QUICK) as here:
         for within in (0, -1, float("nan"), "1"):
             with pytest.raises(ValueError, match="within"):
@@ -91,7 +91,7 @@ def test_a_missed_beat_costs_the_session(create):
 
 
 @pytest.mark.not_on("from_env", "connect", "cache", "etcd", "postgres", "pgbouncer")
-def test_a_health_check_that_fails_raises_or_hangs_costs_the_session(entry, create, fork):
+def test_a_health_check_that_fails_raises_or_hangs_ends_the_session(entry, create, fork):
     hangs, over = threading.Event(), threading.Event()
 
     def raises():

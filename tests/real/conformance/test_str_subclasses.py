@@ -22,8 +22,10 @@ COVERED = set()
 
 
 def covers(**methods):
-    """For each parameter name, the methods whose parameter the test covers. A test that takes a
-    coordinator runs on one entry point for each way of encoding a name."""
+    """Record the parameters that a test covers. Each keyword is a parameter, and its value lists the methods.
+
+    A test that takes a coordinator runs on one entry point for each way of encoding a name.
+    """
     COVERED.update(f"{method}({name})" for name, listed in methods.items() for method in listed.split())
     return pytest.mark.only_on("node", "worker", "cache", "etcd", "postgres")
 

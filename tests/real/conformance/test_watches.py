@@ -63,7 +63,7 @@ def test_initial_false_reports_only_updates(cfg):
 
 
 def test_there_is_no_gap_between_initial_state_and_updates(entry, cfg):
-    """Watches begun at any moment of a stream of writes end up with the same map."""
+    """Watches that are opened at any moment of a stream of writes end up with the same map."""
     # On a client, each open watch makes every write more expensive.
     writes, most = (300, math.inf) if entry.name == "single" else (30, 10)
     writer = threading.Thread(target=lambda: [cfg.put(f"k{number % 7}", number) for number in range(writes)])
@@ -383,7 +383,7 @@ def test_on_end_is_called_for_an_unreferenced_watch(here):
         gc.collect()
         return not ends.empty()
 
-    until(is_told, "its end is told")
+    until(is_told, "on_end to be called")
     assert ends.get() is None
 
 

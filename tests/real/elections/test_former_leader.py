@@ -1,4 +1,7 @@
-"""A leader or shard function is not trapped in coord's calls after its loss, but its cleanup keeps waiting."""
+"""After a leader or shard function loses its leadership, its blocked calls end early.
+
+Calls that belong to its cleanup keep their full timeouts.
+"""
 
 import sqlite3
 import threading
@@ -57,7 +60,7 @@ def remote(request):
             address = server.address
         link = stack.enter_context(closing(Link(urlsplit(address).port)))
         proxied = address.replace(f":{link.target}", f":{link.port}")
-        if request.param == "client":  # which would bypass the link if the member advertised its own address
+        if request.param == "client":  # a client would bypass the link if the member advertised its own address
             stack.enter_context(coord.Node("a", bind=address, peers={"a": proxied}, options=OPTIONS, registry=None))
         here = stack.enter_context(coord.connect(proxied, options=OPTIONS, timeout=MAX_WAIT))
         stack.callback(link.is_up.set)
@@ -114,7 +117,7 @@ def test_calls_end_during_a_partition(remote):
 
 
 @pytest.mark.parametrize("call", ["write", "register", "decide", "run_transaction", "nested locks"])
-def test_a_members_calls_end(here, call):
+def test_calls_on_a_stalled_member_end_early(here, call):
     attempts = []
 
     def change(tx):

@@ -31,7 +31,7 @@ def test_898_concurrent_first_requests_share_one_session() -> None:
 
 
 def test_a_thread_may_release_what_another_acquired() -> None:
-    """Ownership by thread breaks pools; the handle is the owner."""
+    """The handle owns the lock, because ownership by thread would not work with thread pools."""
     with coord.Node(registry=None) as node:
         lock = node.lock("x")
         must(lock.acquire())

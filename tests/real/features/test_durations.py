@@ -121,7 +121,7 @@ REQUIRED = {
     **{"when": "@yearly", "id": "5f3a9c0e12b7d481-17-3", "session": 1, "database": "unused.db", "fn": lambda value: 1},
     **{"address": "ipc:///nonexistent/member", "text": f"v1:{'0' * 32}:x:1:1:1:lock", "item": "item"},
 }
-#: The calls that need more than that. Each takes the coordinator and the duration.
+#: The calls that need more setup than `HANDLES` and `REQUIRED` give. Each takes the coordinator and the duration.
 CALLS = {
     "Lock": lambda here, **duration: entered(coord.Lock(here, "lock", **duration)),
     "Election": lambda here, **duration: entered(coord.Election(here, "election", **duration).lead()),

@@ -1,4 +1,4 @@
-"""A wrong first guess at the API works, or fails with the right spelling."""
+"""A plausible but wrong use of the API either works, or fails with an error that shows the correct use."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def here(request):
         ("here.on_leader('x')", TypeError, "`@here.on_leader`"),
     ],
 )
-def test_the_error_names_the_right_spelling(here, guess, error, hint):
+def test_the_error_shows_the_correct_use(here, guess, error, hint):
     with pytest.raises(error, match=re.escape(hint)):
         eval(guess, {"coord": coord, "here": here})
 

@@ -317,7 +317,7 @@ def test_a_wait_beside_an_event_loop_in_a_suspended_greenlet_does_not_warn(here,
     assert warnings() == []
 
 
-def test_errors_show_the_right_spelling(here):
+def test_errors_show_the_correct_use(here):
     with pytest.raises(TypeError, match=r"with here\.lock\("), here.locked("x"):
         pass
     with pytest.raises(TypeError, match=r"config\.update\(key, "):

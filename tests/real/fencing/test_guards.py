@@ -32,11 +32,11 @@ from support.waiting import MAX_WAIT
 
 DOCS = read("fencing")
 STYLES = ("qmark", "numeric", "named", "format", "pyformat")
-#: Of other processes: they import what is tested here.
+#: The environment of subprocesses, which must import the package under test.
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent), "PYTHONWARNINGS": "error"}
 
 
-# --- drivers of other databases, as far as a guard can tell ---
+# --- fake drivers of other databases ---
 
 
 class Aborted(Exception):
@@ -77,11 +77,11 @@ class Driver:
         self.dialect = dialect
         self.aborted = False
         self.statements: list[str] = []
-        #: By first word of a statement: what somebody else commits just before it. Each is used once.
+        #: By the first word of a statement: what another transaction commits just before it. Each is used once.
         self.before: dict[str, list[Callable[[], object]]] = {}
-        #: By first word: what the server answers instead, each time.
+        #: By the first word of a statement: the error that it raises each time.
         self.fails: dict[str, Exception] = {}
-        #: What a SELECT gives instead of what is so: an older snapshot.
+        #: The rows that a SELECT returns instead of the current ones, as from an older snapshot.
         self.snapshot: list[Any] = []
         self.make_row: Callable[[Any], Any] = lambda row: row
         self.rowcount_known = True
@@ -146,7 +146,7 @@ class DriverCursor:
             driver.aborted = False
 
     def _style_of(self, text: str) -> str:
-        # psycopg calls itself pyformat and takes both.
+        # psycopg declares the style pyformat, but also accepts format.
         return "format" if self._driver.style == "pyformat" and "%s" in text else self._driver.style
 
     def _run(self, word: str, text: str, values: tuple[Any, ...]) -> None:
@@ -182,7 +182,7 @@ def make_driver(tmp_path: Path) -> Iterator[Callable[..., Driver]]:
         driver.close()
 
 
-# --- every form ---
+# --- every kind of guard ---
 
 FORMS = (
     "memory",
@@ -213,12 +213,12 @@ def guard(request: pytest.FixtureRequest, tmp_path: Path, make_driver: Callable[
 def test_a_token_is_accepted_until_a_newer_one_is_seen(guard: FenceGuard) -> None:
     assert guard.newest("reports") == 0
     assert guard.accept("reports", 7)
-    assert guard.accept("reports", 7), "the holder writes more than once"
+    assert guard.accept("reports", 7), "the same token was refused the second time"
     assert guard.accept("reports", 9)
     assert not guard.accept("reports", 8)
     assert guard.newest("reports") == 9, "a refused token was stored"
     assert guard.accept("reports", 9)
-    assert guard.accept("mails", 1), "resources have nothing to do with each other"
+    assert guard.accept("mails", 1), "the token of another resource was used"
     assert (guard.newest("reports"), guard.newest("mails")) == (9, 1)
 
 
@@ -249,7 +249,7 @@ def test_every_guard_matches_a_reference_model(guard: FenceGuard) -> None:
 
 
 @pytest.mark.parametrize("token", [True, 7.0, "7", None, b"7"], ids=repr)
-def test_a_token_of_another_kind_is_a_type_error(guard: FenceGuard, token: Any) -> None:
+def test_a_token_that_is_not_an_int_is_a_type_error(guard: FenceGuard, token: Any) -> None:
     for act in (guard.accept, guard.check):
         with pytest.raises(TypeError, match="token must be an int"):
             act("reports", token)
@@ -272,7 +272,7 @@ def test_the_largest_token_is_accepted(guard: FenceGuard) -> None:
 
 
 @pytest.mark.parametrize("resource", [b"reports", None, 7], ids=repr)
-def test_a_resource_of_another_kind_is_a_type_error(guard: FenceGuard, resource: Any) -> None:
+def test_a_resource_that_is_not_a_str_is_a_type_error(guard: FenceGuard, resource: Any) -> None:
     for act in (lambda: guard.accept(resource, 1), lambda: guard.check(resource, 1), lambda: guard.newest(resource)):
         with pytest.raises(TypeError, match="resource must be a str"):
             act()
@@ -292,7 +292,7 @@ def test_a_resource_is_never_part_of_a_statement(guard: FenceGuard, resource: st
     assert guard.accept(resource, 5)
     assert not guard.accept(resource, 4)
     assert guard.newest(resource) == 5
-    assert guard.newest("reports") == 0, "a name in other letters is another resource"
+    assert guard.newest("reports") == 0, "two different resource names share a row"
 
 
 def test_repr(guard: FenceGuard) -> None:
@@ -377,7 +377,7 @@ def test_making_a_guard_does_no_io_and_keeps_its_file(tmp_path: Path, monkeypatc
     assert (tmp_path / "f.db").is_file()
 
 
-# --- a connection's transaction is one with the check ---
+# --- the check is part of the connection's transaction ---
 
 
 def test_a_check_and_its_write_are_atomic_in_sqlite(tmp_path: Path) -> None:
@@ -482,7 +482,7 @@ def test_a_check_and_its_write_are_atomic_with_other_drivers(make_driver: Callab
     driver.rollback()
     assert guard.newest("r") == 7
     ended = [text for text in driver.statements if re.match(r"BEGIN|COMMIT|ROLLBACK(?! TO)", text)]
-    assert not ended, "whose transaction is it?"
+    assert not ended, "the guard began or ended the caller's transaction"
 
 
 # --- two transactions that write a resource's first row ---
@@ -501,17 +501,17 @@ def test_a_competing_transaction_inserts_the_first_row(
 ) -> None:
     driver = make_driver(dialect=dialect)
     guard = FenceGuard.sql(driver, paramstyle="qmark")
-    assert guard.accept("before", 3), "what else the transaction does stays"
-    assert driver.statements[-1].startswith("RELEASE"), "a savepoint was left in somebody else's transaction"
+    assert guard.accept("before", 3), "the transaction's earlier check was refused"
+    assert driver.statements[-1].startswith("RELEASE"), "a savepoint was left in the caller's transaction"
     driver.before = {moment: [rival(driver, theirs)]}
     assert guard.accept("r", 7) == accepted
-    assert not driver.before[moment], "the rival was to interfere"
+    assert not driver.before[moment], "the competing transaction did not run"
     driver.commit()
     assert (guard.newest("r"), guard.newest("before")) == (max(7, theirs), 3)
 
 
-def test_a_duplicate_need_not_be_called_an_integrity_error(make_driver: Callable[..., Driver]) -> None:
-    """Not every driver does; what was raised is then decided by looking again."""
+def test_a_duplicate_key_may_raise_another_error_than_integrity_error(make_driver: Callable[..., Driver]) -> None:
+    """Some drivers raise another error for a duplicate key, so the guard checks whether the row now exists."""
     driver = make_driver(dialect="postgres")
     driver.fails = {"INSERT": sqlite3.DatabaseError("duplicate key value violates unique constraint")}
     driver.before = {"SAVEPOINT": [rival(driver, 5)]}
@@ -526,7 +526,7 @@ def test_other_insert_errors_propagate(make_driver: Callable[..., Driver]) -> No
 
 
 def test_a_deadlock_is_not_tried_again(make_driver: Callable[..., Driver]) -> None:
-    """The database may have rolled back all that the transaction did: going on would write without it."""
+    """The database may have rolled back the transaction, so continuing would commit without its earlier writes."""
     driver = make_driver()
     driver.fails = {"INSERT": sqlite3.OperationalError("deadlock found")}
     with pytest.raises(sqlite3.OperationalError, match="deadlock found"):
@@ -535,7 +535,7 @@ def test_a_deadlock_is_not_tried_again(make_driver: Callable[..., Driver]) -> No
 
 
 def test_a_transaction_that_the_database_rolled_back_is_not_continued(make_driver: Callable[..., Driver]) -> None:
-    """As the last one, where the driver calls a deadlock by another name: the savepoint went with the transaction."""
+    """The driver reports a deadlock as another kind of error, and the savepoint is gone with the transaction."""
     driver = make_driver()
     driver.fails = {
         "INSERT": sqlite3.InternalError("deadlock found"),
@@ -548,14 +548,14 @@ def test_a_transaction_that_the_database_rolled_back_is_not_continued(make_drive
 
 @pytest.mark.parametrize("shown", [5, 7])
 def test_an_older_snapshot_does_not_let_a_stale_token_pass(make_driver: Callable[..., Driver], shown: int) -> None:
-    """MySQL, REPEATABLE READ: an UPDATE sees what is so, a SELECT what was so when the transaction first read."""
+    """Under MySQL's REPEATABLE READ, an UPDATE sees current rows, but a SELECT sees the transaction's snapshot."""
     driver = make_driver(dialect="mysql")
     guard = FenceGuard.sql(driver, paramstyle="qmark")
     guard.check("r", 9)
     driver.snapshot = [(shown,)]
     with pytest.raises(StaleToken) as caught:
         guard.check("r", 7)
-    assert caught.value.newest == 8, "all that is known: it is more than 7"
+    assert caught.value.newest == 8, "the guard can only know that the newest token exceeds 7"
 
 
 def test_a_snapshot_without_the_row_lets_nothing_pass(make_driver: Callable[..., Driver]) -> None:
@@ -601,7 +601,7 @@ def test_writing_makes_the_check_and_the_write_atomic(tmp_path: Path) -> None:
         connection.execute("INSERT INTO lines VALUES ('seven')")
     with pytest.raises(sqlite3.OperationalError, match="no such column"), guard.writing("r", 9) as connection:
         connection.executemany("INSERT INTO lines VALUES (?)", [("undone",)]).execute("SELECT none FROM lines")
-    assert guard.newest("r") == 7, "what failed was never there"
+    assert guard.newest("r") == 7, "the token of a failed block was stored"
     with pytest.raises(StaleToken), guard.writing("r", 5):
         pytest.fail("entered with a stale token")
     with pytest.raises(ValueError, match="token must be between"), guard.writing("r", 0):
@@ -630,7 +630,7 @@ def test_ending_the_transaction_inside_writing_raises(tmp_path: Path, end: str) 
         getattr(connection, end)()
 
 
-def test_an_error_of_the_body_is_not_taken_for_a_lock(tmp_path: Path) -> None:
+def test_an_error_of_the_body_is_not_mistaken_for_a_locked_database(tmp_path: Path) -> None:
     guard = FenceGuard.sqlite(tmp_path / "f.db")
     with pytest.raises(sqlite3.OperationalError, match="my own is locked"), guard.writing("r", 7):
         raise sqlite3.OperationalError("my own is locked")
@@ -649,7 +649,7 @@ def test_writing_in_memory_keeps_other_threads_out() -> None:
         with guard.writing("r", 7) as nothing:
             assert nothing is None
             newer = pool.submit(guard.accept, "r", 9)
-            assert pool.submit(guard.accept, "s", 1).result(MAX_WAIT), "another resource waits for nobody"
+            assert pool.submit(guard.accept, "s", 1).result(MAX_WAIT), "the token of another resource was refused"
             with pytest.raises(FutureTimeout):
                 newer.result(0.05)
             assert guard.newest("r") == 7
@@ -699,7 +699,7 @@ def test_a_locked_database_raises_unavailable(tmp_path: Path) -> None:
 
 
 def test_a_commit_that_finds_readers_is_undone(tmp_path: Path) -> None:
-    """With a rollback journal a reader lets a writer begin, but not end."""
+    """With a rollback journal, a writer can begin while a reader is active, but cannot commit."""
     path = tmp_path / "f.db"
     guard = FenceGuard.sqlite(path, timeout=0.05)
     guard.check("r", 7)
@@ -731,7 +731,7 @@ def test_the_lock_is_waited_for(tmp_path: Path) -> None:
 
 
 def test_a_transaction_with_a_stale_snapshot_must_restart(tmp_path: Path) -> None:
-    """SQLite refuses it at once, however long it would wait: what it has read is no longer so."""
+    """SQLite refuses the write immediately, whatever the timeout, because the transaction's reads are outdated."""
     path = tmp_path / "f.db"
     with closing(sqlite3.connect(path, timeout=MAX_WAIT, isolation_level=None)) as connection:
         connection.execute("PRAGMA journal_mode = WAL")
@@ -843,7 +843,7 @@ def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str
     with closing(sqlite3.connect(path, timeout=MAX_WAIT, isolation_level=None)) as connection:
         connection.execute(f"PRAGMA journal_mode = {journal_mode}")
         connection.execute("CREATE TABLE journal (id INTEGER PRIMARY KEY, resource TEXT, token INTEGER)")
-        # Made beforehand only so that it can be looked at from the start.
+        # Create the guard's table now, so that `observe` can read it from the start.
         connection.execute(FenceGuard.schema())
         newest = {"r": 0, "v": 0}
 
@@ -861,11 +861,11 @@ def test_many_processes_and_one_that_is_killed(tmp_path: Path, journal_mode: str
     assert journal == sorted(journal), "an older token wrote after a newer one"
     said = [line.split() for output in outputs for line in output]
     written = sorted(int(token) for sign, token in said if sign == "+")
-    assert written == journal, "a write was lost, or never told"
-    assert all(output[-1] == "- 1" for output in outputs), "the last token was stale for sure"
+    assert written == journal, "the journal differs from the writes that were reported"
+    assert all(output[-1] == "- 1" for output in outputs), "a writer's last token was accepted although it is stale"
     assert FenceGuard.sqlite(path).newest("r") == journal[-1]
     assert len(twice) >= 5 and twice == [(token, 2) for token in range(1, len(twice) + 1)], (
-        "half a transaction of a killed process"
+        "the killed process left a partial transaction"
     )
 
 
@@ -880,7 +880,7 @@ def sections() -> dict[str, list[str]]:
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
-    """Run a block as a module, in an empty directory: a reader's file. `token` is given."""
+    """A function that runs a block of the guide as a module in an empty directory, with `token` defined."""
     monkeypatch.chdir(tmp_path)
 
     def run(section: str, number: int = 0, token: int = 7) -> Any:
@@ -917,7 +917,7 @@ def test_every_block_is_run() -> None:
 JOBS = "CREATE TABLE jobs (id INTEGER PRIMARY KEY, state TEXT, fence BIGINT NOT NULL DEFAULT 0)"
 
 
-def test_the_two_lines_of_sql() -> None:
+def test_the_documented_sql_statement_rejects_stale_tokens() -> None:
     (statement,) = blocks(DOCS, "sql")
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.execute(JOBS)
@@ -928,7 +928,7 @@ def test_the_two_lines_of_sql() -> None:
     assert touched == [1, 1, 1, 0, 1]
 
 
-def test_doc_two_lines(run: Callable[..., Any]) -> None:
+def test_doc_a_single_row(run: Callable[..., Any]) -> None:
     prepare("jobs.db", JOBS, "INSERT INTO jobs (id) VALUES (1)")
     block = run("SQL: a single row")
     with closing(block.database):
@@ -939,7 +939,7 @@ def test_doc_two_lines(run: Callable[..., Any]) -> None:
     assert prepare("jobs.db", "SELECT * FROM jobs") == [(1, "done", 9)]
 
 
-def test_doc_a_guard_beside_what_it_guards(run: Callable[..., Any]) -> None:
+def test_doc_a_guard_in_the_guarded_database(run: Callable[..., Any]) -> None:
     section = "SQL: multiple rows"
     prepare("reports.db", "CREATE TABLE lines (name TEXT, value INTEGER)")
     run(section, token=9).database.close()
@@ -952,7 +952,7 @@ def test_doc_a_guard_beside_what_it_guards(run: Callable[..., Any]) -> None:
 
 
 def vars_of(traceback: types.TracebackType) -> dict[str, Any]:
-    """The names of the block that failed."""
+    """Return the global variables of the block that failed."""
     step: types.TracebackType | None = traceback
     while step:
         if step.tb_frame.f_code.co_filename.endswith("block.py"):
@@ -1018,7 +1018,7 @@ def test_doc_http(run: Callable[..., Any]) -> None:
 
 
 class Store:
-    """Of objects, with the conditional writes of S3, and its ETag that tells contents and nothing else."""
+    """An object store with the conditional writes of S3. As in S3, the ETag depends only on the content."""
 
     class exceptions:
         class NoSuchKey(Exception):
@@ -1026,7 +1026,7 @@ class Store:
 
     def __init__(self) -> None:
         self.body: bytes | None = None
-        #: What somebody else does between a read and the write after it.
+        #: Another client's action between a read and the following write.
         self.between: Callable[[], None] = lambda: None
 
     def get_object(self, Bucket: str, Key: str) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""A stop, while an async generator is suspended inside the block of a lock."""
+"""How `stop` treats an async generator that is suspended inside the block of a lock."""
 
 import asyncio
 import gc

@@ -242,7 +242,7 @@ def test_a_write_leaves_no_sequence_number_open(here):
     check_every_line(here, "unused", partial(here.config.put, "key", 1))
 
 
-def test_a_hold_without_a_statement_outlives_its_caller(alone):
+def test_a_hold_without_a_with_statement_outlives_its_caller(alone):
     def by_hand(lock):
         _leave = lock.__exit__
         return lock.__enter__()
@@ -265,7 +265,7 @@ def test_a_hold_without_a_statement_outlives_its_caller(alone):
     assert all(hold.held() for hold in holds)
 
 
-def test_a_statement_can_exit_and_enter_by_hand(alone):
+def test_a_with_block_can_call_exit_and_enter_explicitly(alone):
     lock = alone.lock("account")
     with lock:
         lock.__exit__(None, None, None)

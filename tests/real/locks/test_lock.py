@@ -38,7 +38,7 @@ def test_members_exclude_each_other(kill: bool) -> None:
         for thread in threads:
             thread.start()
         if kill:
-            until(lambda: len(tokens) > 5, "some to have held it")
+            until(lambda: len(tokens) > 5, "the first holds")
             group.kill(group.leader())
         for thread in threads:
             thread.join(MAX_WAIT)
@@ -46,7 +46,7 @@ def test_members_exclude_each_other(kill: bool) -> None:
         assert worst == [1]
         assert tokens == sorted(set(tokens))
         if kill:
-            # Killed between two holds, in the midst of one, or while it was being released.
+            # The leader was killed between two holds, during a hold, or during a release.
             assert all(isinstance(error, coord.ClosedError | coord.LockLost | coord.OutcomeUnknown) for error in errors)
         else:
             assert (len(tokens), errors) == (30, [])
@@ -56,7 +56,7 @@ FORK = Path(__file__).with_name("programs") / "fork_with_lock.py"
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-def test_a_forked_child_holds_nothing_and_takes_nothing_away() -> None:
+def test_a_forked_child_neither_holds_nor_releases_its_parents_lock() -> None:
     root = str(Path(coord.__file__).parent.parent)
     environment = {**os.environ, "PYTHONPATH": root, "PYTHONWARNINGS": "ignore"}
     done = subprocess.run(

@@ -50,7 +50,7 @@ def test_a_watch_continues_after_its_callback_exits() -> None:
         seen.clear()
         election = node.election("e")
         with election.observe(lambda leader: leave(leader is not None)):
-            until(lambda: seen == [False], "what is there")
+            until(lambda: seen == [False], "the initial state")
             election.volunteer()
             until(lambda: seen == [False, True], "the change after a callback that exited")
 

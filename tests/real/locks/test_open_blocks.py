@@ -166,7 +166,7 @@ WAITS = {
 
 
 @pytest.mark.parametrize("wait", WAITS)
-def test_a_block_that_is_shown_the_stop_ends_and_raises(here, other, pool, wait):
+def test_a_block_whose_wait_is_ended_by_the_stop_raises_lock_lost(here, other, pool, wait):
     other.lock("taken").acquire()
     entered = threading.Event()
 

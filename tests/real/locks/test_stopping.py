@@ -1,4 +1,7 @@
-"""Stop signals for real tasks and threads. `simulated/locks/test_stopping.py` has the timing."""
+"""How real tasks and threads are stopped when their lease runs out or their coordinator stops.
+
+`tests/simulated/locks/test_stopping.py` covers the timing.
+"""
 
 import asyncio
 import math
@@ -143,7 +146,7 @@ def test_a_job_that_ends_before_its_cancellation_arrives_counts(run, caplog):
     run(test)
 
 
-def test_the_further_ways_to_check_an_event_of_gevent_are_observed():
+def test_gevent_wait_ready_and_isset_count_as_checking_the_event():
     pytest.importorskip("gevent")
     source = """
 import gevent.monkey; gevent.monkey.patch_all()

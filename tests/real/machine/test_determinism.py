@@ -30,12 +30,12 @@ from support.waiting import MAX_WAIT
 
 VERSIONS = ("3.10", *(pytest.param(version, marks=pytest.mark.slow) for version in ("3.11", "3.12")), "3.13", "3.14")
 SCRIPT = Path(replay.__file__)
-#: What `coord` asks for in setup.cfg.
+#: The minimum version in setup.cfg.
 OLDEST_MSGPACK = (1, 1, 0)
 
 
 class ReplayProcess:
-    """Another process that runs `replay`. Skips the test where it cannot."""
+    """A subprocess that runs `replay`. The test is skipped if the interpreter has no suitable msgpack."""
 
     def __init__(self, python: str, hash_seed: str) -> None:
         self.process = subprocess.Popen(
@@ -56,7 +56,7 @@ class ReplayProcess:
             _, problem = self.process.communicate()
             if "No module named 'msgpack'" in problem:
                 pytest.skip("it has no msgpack")
-            pytest.fail(f"it did not start: {problem}")
+            pytest.fail(f"the replay process did not start: {problem}")
         version, packer, _ = json.loads(line)
         if tuple(packer) < OLDEST_MSGPACK:
             pytest.skip(f"its msgpack is {packer}")
@@ -66,7 +66,7 @@ class ReplayProcess:
         self._ask.write(encode(entries, cut_after) + "\n")
         self._ask.flush()
         line = self._answers.readline()
-        assert line, f"it ended: {self.process.communicate()[1]}"
+        assert line, f"the replay process has exited: {self.process.communicate()[1]}"
         answer: dict[str, Any] = json.loads(line)
         return answer
 

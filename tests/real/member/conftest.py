@@ -1,4 +1,4 @@
-"""Groups of members, and raw clients of them. Each ends with its test."""
+"""A fixture for raw clients, which send protocol messages directly. Each is closed at the end of its test."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ class Key:
 
     attempted: set[Any] = field(default_factory=set)
     refused: set[Any] = field(default_factory=set)
-    #: Values by revision, acknowledged or seen; and the newest revision acknowledged.
+    #: The values that were acknowledged or read, by revision, and the newest acknowledged revision.
     values: dict[int, Any] = field(default_factory=dict)
     acknowledged: int = 0
 
@@ -64,7 +64,7 @@ class History:
             return self._keys[key].acknowledged if key in self._keys else 0
 
     def see(self, reader: object, key: str, revision: int, value: Any, floor: int = 0) -> None:
-        """`reader` found `value` at `revision`; revision 0: no such key."""
+        """Record and check that `reader` found `value` at `revision`. Revision 0 means that the key is absent."""
         with self._lock:
             self.seen += 1
             assert revision >= floor, f"{reader} found {key} at {revision} after {floor} was acknowledged"
@@ -75,7 +75,7 @@ class History:
                 self._check(key, revision, value)
 
     def check_end(self, found: dict[str, list[Any]]) -> None:
-        """`found`: every key's value and revision, read after all writing ended."""
+        """Check the final state. `found` has each key's value and revision, read after all writes have ended."""
         with self._lock:
             for key, known in self._keys.items():
                 value, revision = found.get(key, (None, 0))
@@ -88,5 +88,5 @@ class History:
         known = self._keys.get(key)
         assert known is not None, f"{key} was never written, and is {value!r}"
         assert value in known.attempted, f"{key}: {value!r} at {revision} was never written"
-        assert value not in known.refused, f"{key}: {value!r} at {revision} was said to have had no effect"
+        assert value not in known.refused, f"{key}: {value!r} at {revision} was reported to have had no effect"
         assert known.values.setdefault(revision, value) == value, (key, revision, value, known.values[revision])

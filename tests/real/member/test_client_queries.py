@@ -59,14 +59,14 @@ def test_keys(client: RawClient, member: str) -> None:
 
 
 def test_a_paged_range_has_one_revision_despite_concurrent_writes(client: RawClient, member: str) -> None:
-    """Changed, deleted and new keys, before and behind where the reader is."""
+    """Between pages, keys are changed, deleted and created, both before and after the reader's position."""
     for number in range(40):
         client.do(member, commands.put, f"k{number:02}", bytes(PAGE_BYTES // 12))
     rows: list[Any] = []
     after, revision, left, round_number = "", 0, 1, 0
     while left:
         revision, left, page = client.query(member, "range", "k", after, revision, True).value
-        assert 0 < len(page) < 15, "no page of a message's size"
+        assert 0 < len(page) < 15, "the page is empty or too large for a message"
         rows += page
         after = page[-1][0]
         round_number += 1
@@ -134,7 +134,7 @@ def leader_of(three: Group, client: RawClient) -> str:
 
 
 def test_a_linearizable_query_sees_earlier_writes(three: Group, client: RawClient, member: str) -> None:
-    """Though the home is a follower that may be behind."""
+    """This holds even if the client is attached to a follower that lags."""
     other = next(name for name in three.nodes if name not in (member, three.leader().name))
     for number in range(20):
         revision = three.nodes[other].config.put("k", number)
@@ -154,7 +154,7 @@ def test_the_queries_of_one_iteration_share_a_read_index(three: Group, client: R
         read(now, read_id)
 
     def ask_many() -> None:
-        """Held back: they are all there when the loop comes to look."""
+        """Runs on the member's thread, so that the member receives all queries in one loop iteration."""
         loop.engine.core.read = counting
         for number in range(1000, 1050):
             client.send(member, QueryRequest(number, "confirm", linearizable=True))
@@ -162,7 +162,7 @@ def test_the_queries_of_one_iteration_share_a_read_index(three: Group, client: R
     loop.call(ask_many, MAX_WAIT)
     client.until(lambda: len(client.all(QueryResponse)) == 50, "all answers")
     assert {answer.status for answer in client.all(QueryResponse)} == {OK}
-    assert len(numbers) <= 8, f"fifty questions took {len(numbers)} rounds"
+    assert len(numbers) <= 8, f"50 queries needed {len(numbers)} read index requests"
 
 
 def test_a_query_waits_for_its_min_index(three: Group, client: RawClient, member: str) -> None:
@@ -182,7 +182,7 @@ def test_without_a_leader_only_linearizable_queries_time_out(three: Group, clien
     three.stop(*(name for name in three.nodes if name != member))
     assert client.query(member, "get", "k", linearizable=True, timeout_ms=300).status == LATE
     assert client.query(member, "get", "k").value[1] == b"\x01"
-    until(lambda: client.query(member, "status").value[9] is False, "it knows that there is no quorum")
+    until(lambda: client.query(member, "status").value[9] is False, "the member to report that it has no quorum")
 
 
 def test_unknown_and_malformed_queries(client: RawClient, member: str) -> None:
@@ -201,7 +201,7 @@ def test_too_many_queries(three: Group, client: RawClient, member: str) -> None:
     assert [busy.number for busy in client.all(Busy)] == list(range(1000 + most, 1000 + most + 3))
     service = three.nodes[member]._caller.running_loop().engine.service
     assert (len(service.queries), service.shed[QUERIES]) == (most, 3)
-    client.send(member, QueryRequest(1000, "get", ("k",), min_index=1 << 40))  # once more is not one more
+    client.send(member, QueryRequest(1000, "get", ("k",), min_index=1 << 40))  # a duplicate does not count
     client.poll_for(0.1)
     assert len(client.all(Busy)) == 3
 
@@ -220,7 +220,7 @@ def test_a_membership_change_is_forwarded(three: Group, client: RawClient, membe
     assert client.query(member, "change", "explode", "d", "ipc://d", 0).status == UNSUPPORTED
     answer = client.query(member, "change", "remove", "nobody", "", 0)
     assert answer.status == REFUSED, answer
-    with_room = ZeroMQTransport("ipc:///tmp/never-bound")  # an address nobody listens at
+    with_room = ZeroMQTransport("ipc:///tmp/never-bound")  # nothing listens at this address
     assert client.query(member, "change", "add", "d", with_room._bind.text, 1).status == OK
     until(lambda: {m.name for m in three.leader().cluster.members()} == set("abcd"), "the learner is a member")
     assert client.query(member, "change", "remove", "d", "", 0).status == OK

@@ -52,7 +52,7 @@ def test_the_welcome_has_the_leader_members_and_settings(three: Group, make_clie
     leader = three.leader()
     client = make_client()
     replica = three.nodes["b"]._caller.running_loop().engine
-    until(lambda: replica.core.membership.protocol == NEWEST, "all are known to speak it")
+    until(lambda: replica.core.membership.protocol == NEWEST, "the newest cluster protocol version")
     welcome = client.hello("b")
     assert (welcome.state, welcome.leader, welcome.protocol) == (ATTACHED, leader.name, NEWEST)
     assert welcome.members == [(name, three.peers[name], True) for name in "abc"]
@@ -90,24 +90,29 @@ def test_duplicates_are_applied_once_and_entries_after_a_gap_are_refused(three: 
     first, second, third = (client.put(f"k{number}") for number in range(3))
     entries = [client.unanswered[number] for number in (first, second, third)]
     client.send(member, Submit(77, 1, entries[1:2]))
-    assert client.next(Taken) == Taken(77, 0, True), "an entry was taken behind a gap"
+    assert client.next(Taken) == Taken(77, 0, True), "an entry after a gap was accepted"
     for _ in range(3):
         client.send(member, Submit(77, 0, entries))
     client.until(lambda: not client.unanswered, "all answers")
     client.until(lambda: client.all(Taken).count(Taken(77, 3, True)) >= 2, "both duplicates are acknowledged")
     client.poll_for(0.2)
-    assert [client.reply_counts[number] for number in (first, second, third)] == [1, 1, 1], "an entry was taken twice"
+    assert [client.reply_counts[number] for number in (first, second, third)] == [1, 1, 1], (
+        "an entry was accepted twice"
+    )
 
 
 def test_a_write_is_not_repeated_if_its_member_dies_before_replying(three: Group, make_client: Maker) -> None:
-    """The write is done and nobody told: at another home the same command is answered, and not done again."""
+    """The write is applied, but its reply is lost. Another member returns the reply without applying it again."""
     _, first, second = leader_first(three)
     client = make_client().open(first)
     service = three.nodes[first]._caller.running_loop().engine.service
-    service._replica.reply = lambda route, frame: True  # nothing gets out from here on
+    service._replica.reply = lambda route, frame: True  # drops all replies
     done = client.make(commands.put, "once", b"\x01")
     client.submit(first, done)
-    index = until(lambda: three.nodes[second].config.get("once", None) and three.nodes[second].config.revision, "done")
+    index = until(
+        lambda: three.nodes[second].config.get("once", None) and three.nodes[second].config.revision,
+        "the write to be applied",
+    )
     three.stop(first)
     assert done not in client.replies
     assert client.hello(second).state == ATTACHED
@@ -118,7 +123,7 @@ def test_a_write_is_not_repeated_if_its_member_dies_before_replying(three: Group
 
 
 def test_unanswered_commands_are_resent_to_another_member(three: Group, make_client: Maker) -> None:
-    """Neither twice nor out of order, whatever part of it the first one had passed on."""
+    """No command is duplicated or reordered, however many of them the first member had forwarded."""
     _, first, second = leader_first(three)
     client = make_client().open(first)
     sequences = [client.put("counter", b"%c" % number) for number in range(60)]
@@ -131,7 +136,7 @@ def test_unanswered_commands_are_resent_to_another_member(three: Group, make_cli
     revisions = [client.replies[number][1] for number in sequences]
     assert revisions == sorted(revisions), "not in order"
     entry = three.nodes[second].config.entry("counter", linearizable=True)
-    assert entry is not None and entry.version == 60, "not each was done once"
+    assert entry is not None and entry.version == 60, "a write was lost or duplicated"
 
 
 def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Maker) -> None:
@@ -145,7 +150,7 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
         client.submit(member, *sequences[start : start + 10])
 
     def again() -> bool:
-        """As a client does: start over when the home knows less than it said, or nothing comes."""
+        """Like a real client, resend if the member has lost accepted commands, or has not accepted them all."""
         taken = [message for message in client.all(Taken, member) if message.stream == client.stream]
         lost = any(late.expected < early.expected for early, late in pairwise(taken))
         if client.unanswered and (lost or not taken or taken[-1].expected < client.number):
@@ -159,7 +164,7 @@ def test_the_order_holds_across_a_change_of_leader(three: Group, make_client: Ma
     revisions = [client.replies[number][1] for number in sequences]
     assert revisions == sorted(revisions), "not in order"
     entry = three.nodes[other].config.entry("k", linearizable=True)
-    assert entry is not None and entry.version == 300, "not each was done once"
+    assert entry is not None and entry.version == 300, "a write was lost or duplicated"
 
 
 @pytest.mark.parametrize(("max_version", "kind"), [(1, Renewed), (NEWEST, RenewedWithAge)])
@@ -168,13 +173,13 @@ def test_a_renewal_includes_the_age_if_the_client_supports_it(
 ) -> None:
     _, member, _ = leader_first(three)
     core = three.nodes[member]._caller.running_loop().engine.core
-    until(lambda: core.membership.protocol == NEWEST, "the newest version is in force")
+    until(lambda: core.membership.protocol == NEWEST, "the newest cluster protocol version")
     client = make_client()
     client.identity = client.identity._replace(max_version=max_version)
     client.open(member, ttl=60.0)
 
     def renewed() -> list[Renewed]:
-        client.send(member, Renew(client.session, 1))  # again and again: a change of the leader loses it
+        client.send(member, Renew(client.session, 1))  # repeated, because a leader change can lose it
         client.poll_for(0.05)
         return client.all(Renewed)
 
@@ -187,7 +192,7 @@ def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_cli
     clients = [make_client(f"c{number}").open(member, ttl=60.0) for number in range(8)]
     leading = three.nodes[leader]._caller.running_loop().engine.leader_tasks
     assert leading is not None
-    until(lambda: all(client.session in leading._due for client in clients), "the leader knows when each is due to end")
+    until(lambda: all(client.session in leading._due for client in clients), "the leader to track each session")
     before = dict(leading._due)
     loop = three.nodes[member]._caller.running_loop()
     said: list[int] = []
@@ -205,22 +210,24 @@ def test_renewals_share_a_message_and_keep_sessions_alive(three: Group, make_cli
 
     loop.call(lambda: setattr(loop.engine, "send", counting), MAX_WAIT)
     for round_number in range(1, 13):
-        # Held back, so that all of them are there when the loop comes to look.
+        # Send from the member's thread, so that it receives all renewals in one loop iteration.
         loop.call(lambda: renew_all(round_number), MAX_WAIT)  # noqa: B023
         for client in clients:
             client.until(lambda: client.all(Renewed)[-1:] and client.all(Renewed)[-1].number == round_number)  # noqa: B023
             client.poll_for(0.02)
     assert all(renewed.alive for client in clients for renewed in client.all(Renewed))
-    assert sum(said) == 12 * 8, f"not each renewal was passed on once: {said}"
-    assert len(said) <= sum(said) / 2, f"the renewals of one heartbeat did not go together: {said}"
-    assert all(leading._due[client.session] > before[client.session] for client in clients), "it ends as soon as before"
+    assert sum(said) == 12 * 8, f"a renewal was lost or forwarded twice: {said}"
+    assert len(said) <= sum(said) / 2, f"the renewals of one heartbeat were not batched: {said}"
+    assert all(leading._due[client.session] > before[client.session] for client in clients), (
+        "a session was not extended"
+    )
 
 
 @pytest.mark.parametrize("three", [QUICK], indirect=True)
 def test_a_session_that_is_not_renewed_expires_and_its_client_is_notified(three: Group, make_client: Maker) -> None:
     member = leader_first(three)[1]
     client = make_client().open(member, ttl=1.0)
-    # The first was the answer to its Attach, when it had none yet.
+    # The first AttachResponse answered the Attach that preceded the session.
     client.until(lambda: len(client.all(AttachResponse)) > 1, "word of the end")
     assert client.all(AttachResponse)[-1].state == OVER
     client.send(member, Renew(client.session, 1))
@@ -246,7 +253,7 @@ def test_lock_updates(three: Group, make_client: Maker) -> None:
     one.until(lambda: released in one.replies, "released")
     assert [(row[0], row[1]) for message in one.all(LockUpdate) for row in message.locks] == [(1, HELD), (1, GONE)]
     order = [type(message) for _, message in one.received if type(message) in (LockUpdate, Replies)]
-    assert order[-2:] == [LockUpdate, Replies], "the reply came before the news"
+    assert order[-2:] == [LockUpdate, Replies], "the reply preceded the lock update"
     other.send(member, Renew(other.session, 1))
     assert other.next(Renewed).last_update == update.index
     attached = other.attach(member)
@@ -254,7 +261,7 @@ def test_lock_updates(three: Group, make_client: Maker) -> None:
 
 
 def test_an_unknown_client_is_asked_for_a_hello(three: Group, make_client: Maker) -> None:
-    """So is one that said goodbye, and one whose home has started again."""
+    """A client is unknown after it has sent Bye, and after its member has restarted."""
     member = leader_first(three)[1]
     client = make_client().open(member)
     client.send(member, Bye())
@@ -277,7 +284,7 @@ def test_a_new_connection_replaces_the_old_one_and_a_silent_client_is_dropped(th
     client.dialer.set_peers(three.peers)
     client.hello(member)
     assert len(service.clients) <= 1, "one client counts twice"
-    until(lambda: len(service.clients) == 0, "it is forgotten")
+    until(lambda: len(service.clients) == 0, "the member to drop the silent client")
     assert service.shed["silent"] == 1
     client.send(member, Renew(client.session, 1))
     assert client.next(Busy).reason == HELLO
@@ -317,7 +324,7 @@ def test_an_inline_call_is_accepted_only_from_the_owner_of_the_session(
     inline.send("a", InlineQueryRequest(1, "get", ("k",), session=session))
     inline.next(Busy if fault else QueryResponse)
     assert (owner.query("a", "get", "k", linearizable=True).value is None) == bool(fault)
-    assert sequence not in owner.replies, "the background thread was woken for it"
+    assert sequence not in owner.replies, "the reply was also sent on the main connection"
 
 
 def test_a_refused_inline_call_gets_an_immediate_response(three: Group, make_client: Maker) -> None:
@@ -328,7 +335,7 @@ def test_a_refused_inline_call_gets_an_immediate_response(three: Group, make_cli
     inline.next(Busy)
     inline.send("a", InlineQueryRequest(1, "get", ("k",), min_index=1 << 40, timeout_ms=600_000, session=owner.session))
     service = three.nodes["a"]._caller.running_loop().engine.service
-    until(lambda: service.sessions[owner.session].inline_call, "it waits")
+    until(lambda: service.sessions[owner.session].inline_call, "the inline query to wait")
     owner.send("a", Bye())
     inline.next(Busy)
 
@@ -345,7 +352,7 @@ def test_replies_that_accompany_an_inline_reply_reach_the_client_too(three: Grou
         inline.send(leader.name, InlineSubmit(owner.session, owner.unanswered[first]))
         owner.submit(leader.name, second)
 
-    # On the leader's own thread, so that it reads both in one turn.
+    # Send from the leader's thread, so that it receives both in one loop iteration.
     leader._caller.running_loop().call(send_both, MAX_WAIT)
     inline.next(Replies, lambda told: first in dict(told.replies))
     owner.until(lambda: second in owner.replies, "the other reply")

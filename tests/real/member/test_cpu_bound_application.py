@@ -142,7 +142,7 @@ def test_a_forked_child_restores_the_switch_interval(tmp_path):
 
 
 def test_a_forked_child_that_posts_to_the_loop_of_its_parent_keeps_the_switch_interval(tmp_path):
-    """Finalizers do that."""
+    """A finalizer in the child can post to the parent's loop."""
     with coord.Node("a", data_dir=tmp_path, registry=None) as node:
         loop = node._caller.running_loop()
         child = os.fork()

@@ -17,12 +17,12 @@ from support.ports import free_addresses
 from support.safety import check_states
 from support.waiting import MAX_WAIT, until
 
-#: Runs what follows with a file system of its own on the directory named first. `mount -o` options come in %s.
+#: Mounts a tmpfs on the first argument, and runs the other arguments as a command. %s is for the mount options.
 _MOUNT = 'mount -t tmpfs -o %s tmpfs "$0" && exec "$@"'
 
 
 def mounted(member: MemberProcess, options: str) -> MemberProcess:
-    """`member`, with a small file system for its data that only its own process sees, where that is allowed."""
+    """Give `member` a small private file system for its data. Skip the test if mounting is not allowed."""
     member.data_dir.mkdir()
     member.prefix = ["unshare", "--mount", "sh", "-c", _MOUNT % options, str(member.data_dir)]
     if os.geteuid() != 0 or shutil.which("unshare") is None:
@@ -131,7 +131,7 @@ def test_a_corrupt_log_is_not_blamed_on_the_disk(tmp_path):
         node.config.put("k", 1, timeout=MAX_WAIT)
 
 
-def test_a_volatile_voter_that_restarts_is_another_member(nodes: Nodes) -> None:
+def test_a_restarted_in_memory_voter_gets_a_new_incarnation(nodes: Nodes) -> None:
     """It replaces its previous incarnation, once that has been unresponsive for long enough."""
     a, b = nodes.start("a", "b")
     c = nodes.make("c", data_dir=None).start()
@@ -146,11 +146,11 @@ def test_a_volatile_voter_that_restarts_is_another_member(nodes: Nodes) -> None:
         found = {member.name: member for member in a.cluster.members()}["c"]
         return found.voter and found.incarnation not in (0, before)
 
-    until(voted, "it votes again, as another")
+    until(voted, "the member to vote with a new incarnation")
     assert again.config.get("k", linearizable=True, timeout=MAX_WAIT) == 2
 
 
-def test_two_with_one_name(nodes: Nodes) -> None:
+def test_a_second_member_with_the_same_name_is_refused(nodes: Nodes) -> None:
     members = nodes.start("a", "b", "c")
     for member in members:
         member.config.put("k", 1, timeout=MAX_WAIT)

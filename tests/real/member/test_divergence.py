@@ -32,7 +32,7 @@ def _write(node: coord.Node, count: int) -> None:
 
 
 @pytest.mark.parametrize("diverged_leads", [False, True], ids=["follower", "leader"])
-def test_pitfall_52_the_odd_one_stops_itself(make_group: Callable[..., Group], diverged_leads: bool) -> None:
+def test_pitfall_52_a_diverged_member_stops_itself(make_group: Callable[..., Group], diverged_leads: bool) -> None:
     group = make_group(snapshot_entries=50)
     group.start()
     leader = group.leader()

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.quick
 
 ROUNDS = int(os.environ.get("COORD_ROUNDS", "1"))
 EVERY_SECONDS = 0.005
-#: Before and after the leader goes.
+#: The number of writes before and after the leader fails.
 STEADY_WRITES = 60
 
 
@@ -47,7 +47,7 @@ def wait_written(member: MemberProcess, key: str, more: int) -> None:
     found = member.call("entry", key=key)
     goal = (found[0] if found else 0) + more
     while found is None or found[0] < goal:
-        assert time.monotonic() < deadline, f"writes do not go on:\n{member.tail()}"
+        assert time.monotonic() < deadline, f"writes have stalled:\n{member.tail()}"
         time.sleep(0.02)
         found = member.call("entry", key=key)
 

@@ -35,7 +35,7 @@ def leader(nodes: Nodes) -> coord.Node:
 
 @pytest.fixture
 def unknown_peer(leader: coord.Node) -> Iterator[zmq.Socket[bytes]]:
-    """A connection to the leader that speaks ZeroMQ and nothing more."""
+    """A plain ZeroMQ connection to the leader, which is not from a member or a client."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as dealer:
         dealer.setsockopt(zmq.LINGER, 0)
         dealer.connect(leader._caller.running_loop().transport.address)
@@ -78,7 +78,7 @@ def closed_by_peer(connection: socket.socket) -> bool:
     ],
     ids=["tls", "bytes", "bad greeting"],
 )
-def test_not_zeromq_at_all(leader: coord.Node, data: bytes) -> None:
+def test_a_connection_with_another_protocol_is_closed(leader: coord.Node, data: bytes) -> None:
     term = leader.status().term
     with dial(leader) as connection:
         connection.sendall(data)
@@ -94,8 +94,11 @@ def test_an_http_request(leader: coord.Node) -> None:
         undisturbed(leader, term)
 
 
-def test_a_claim_of_a_gigabyte(leader: coord.Node) -> None:
-    """A proper greeting, then a frame that says it is 1 GiB long: the connection ends, and no memory is taken."""
+def test_an_oversized_frame_closes_its_connection(leader: coord.Node) -> None:
+    """After a valid greeting, a frame header claims 1 GiB.
+
+    The member closes the connection instead of buffering it.
+    """
     term = leader.status().term
     ready = b"\x05READY" + b"\x0bSocket-Type" + struct.pack(">I", 6) + b"DEALER"
     with dial(leader) as connection:
@@ -106,7 +109,7 @@ def test_a_claim_of_a_gigabyte(leader: coord.Node) -> None:
 
 
 def test_idle_connections_are_closed(leader: coord.Node) -> None:
-    """Until then, they do not disturb the group."""
+    """Until they are closed, they do not disturb the group."""
     term = leader.status().term
     connections = [dial(leader) for _ in range(50)]
     try:
@@ -135,7 +138,9 @@ def test_a_message_of_another_group(leader: coord.Node, unknown_peer: zmq.Socket
 
 
 @pytest.mark.parametrize("reason", ["version", "magic", "checksum", "length", "recipient", "sender"])
-def test_a_message_that_is_not_for_us(leader: coord.Node, unknown_peer: zmq.Socket[bytes], reason: str) -> None:
+def test_a_damaged_or_misaddressed_message_is_dropped(
+    leader: coord.Node, unknown_peer: zmq.Socket[bytes], reason: str
+) -> None:
     term = leader.status().term
     message = VoteRequest(99, 9999, 99, False, True, 0)
     frame = bytearray(peer_codec.encode(forged(leader), leader.name, message))
@@ -157,7 +162,7 @@ def test_a_message_that_is_not_for_us(leader: coord.Node, unknown_peer: zmq.Sock
     undisturbed(leader, term)
 
 
-def test_parts_and_empty_frames(leader: coord.Node, unknown_peer: zmq.Socket[bytes]) -> None:
+def test_multipart_messages_and_empty_frames_are_dropped(leader: coord.Node, unknown_peer: zmq.Socket[bytes]) -> None:
     term = leader.status().term
     for _ in range(20):
         unknown_peer.send_multipart([b"part"] * 1000)

@@ -50,7 +50,7 @@ def run_round(number: int, group: Group, history: History, rng: random.Random) -
         for member in chosen:
             member.kill()
         if len(chosen) == 1:
-            # The others go on without it.
+            # The other members continue without the killed one.
             workload.wait(at_kill + WRITES // 5)
         resumed = time.monotonic() - killed_at
         group.start(*(member.name for member in chosen))

@@ -92,12 +92,12 @@ def test_a_restarted_follower_knows_who_leads(make_group: Callable[..., Group]) 
     name = next(name for name in group.nodes if name != leader.name)
     for number in range(50):
         leader.config["k"] = number
-    until(lambda: group.nodes[name].status().first_index > 20, "a shorter log")
+    until(lambda: group.nodes[name].status().first_index > 20, "the log to be compacted")
     group.stop(name)
     group.start(name)
     until(
         lambda: leader_changes(group.nodes[name]) == [(leader.status().term, leader.name, "")],
-        "it has heard the leader",
+        "the follower to learn of the leader",
     )
 
 

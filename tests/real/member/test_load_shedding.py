@@ -91,7 +91,7 @@ def stuck(three: Group, make_client: Maker, member: str) -> RawClient:
     for name in three.nodes:
         if name != member:
             three.nodes[name].cut_off()
-    until(lambda: three.nodes[member].status().leader is None, "nobody leads")
+    until(lambda: three.nodes[member].status().leader is None, "the member to have no leader")
     return client
 
 
@@ -111,7 +111,7 @@ def test_the_pending_bytes_of_one_client_are_bounded(three: Group, member: str, 
     assert service.shed["window"] == 2
 
 
-def test_a_single_command_is_taken_however_large(three: Group, member: str, make_client: Maker) -> None:
+def test_a_single_command_may_exceed_max_client_bytes(three: Group, member: str, make_client: Maker) -> None:
     set_options(three, member, max_client_bytes=KIB)
     client = make_client().open(member)
     for _ in range(3):
@@ -138,7 +138,7 @@ def test_the_pending_bytes_of_all_clients_are_bounded(
     late = others[-1]
     busy = late.until(lambda: late.all(Busy), "it says so")[0]
     assert busy == Busy(SUBMIT, late.stream, BYTES)
-    # Once there is room, all of it is done.
+    # Once there is room, all commands are applied.
     for node in three.nodes.values():
         node.reconnect()
     service = service_of(three, member)
@@ -155,7 +155,7 @@ def test_the_pending_bytes_of_all_clients_are_bounded(
 
 
 def test_commands_that_are_not_for_clients(three: Group, member: str, make_client: Maker) -> None:
-    """A client can neither speak for the group, nor for other clients or members."""
+    """A client cannot send the group's own commands, or act for another client or a member."""
     client, victim = make_client().open(member), make_client("victim").open(member)
     session = three.nodes[member].session_id
     evil = [
@@ -180,7 +180,7 @@ def test_commands_that_are_not_for_clients(three: Group, member: str, make_clien
         client.send(member, Submit(number, 0, [entry]))
         assert client.next(Busy) == Busy(SUBMIT, number, FORBIDDEN), entry
     assert service_of(three, member).shed[FORBIDDEN] == len(evil) + 4
-    # In another's session: nothing happens, and nobody is told.
+    # A command in another client's session has no effect, and gets no reply.
     client.send(member, Submit(999, 0, [encode_entry(commands.close_session(victim.session, 1, 0))]))
     assert client.next(Taken).expected == 1
     assert victim.do(member, commands.put, "k", b"\x01")[0] == replies.OK
@@ -199,12 +199,12 @@ def test_a_client_cannot_attach_to_the_session_of_another(three: Group, member: 
 
 
 def test_another_clients_name_over_the_same_connection(three: Group, member: str, make_client: Maker) -> None:
-    """Whoever speaks for somebody else has to begin with Hello, and then is that one, with nothing of the first."""
+    """A connection that changes its identity must send Hello again, and keeps nothing of its first identity."""
     client = make_client().open(member)
     client.send(member, WatchRequest(1, "", (0, "", True)))
     own, client.identity = client.identity, client.identity._replace(name="other~00000001", incarnation=5)
     client.send(member, QueryRequest(1, "status"))
-    # It is told so under the name it used.
+    # The refusal is addressed to the new name.
     assert client.next(Busy).reason == HELLO
     client.hello(member)
     (served,) = service_of(three, member).clients.values()
@@ -227,7 +227,7 @@ def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, member
     client.send_frame(member, encode(client.identity._replace(incarnation=0), member, QueryRequest(1, "status")))
     for reason in ("cluster", "recipient", "sender"):
         until(lambda: counters.frames_dropped[reason] == 1, reason)  # noqa: B023
-    assert client.query(member, "status").value[0] == member, "an honest question is not answered any more"
+    assert client.query(member, "status").value[0] == member, "a valid query failed after the bad frames"
     service = service_of(three, member)
     started_at = clock()
     while not service.shed["flood"]:
@@ -243,7 +243,7 @@ def test_frames_that_are_damaged_forged_or_of_another_group(three: Group, member
 
 
 def test_a_client_cannot_send_member_messages(three: Group, member: str, make_client: Maker) -> None:
-    """Over its connection, and with the group's number, which it knows."""
+    """The client sends them over its own connection, with the correct group number."""
     client = make_client().open(member)
     replica = three.nodes[member]._caller.running_loop().engine
     term, leader = replica.core.term, replica.core.leader
@@ -257,8 +257,8 @@ def test_a_client_cannot_send_member_messages(three: Group, member: str, make_cl
 def test_a_flood_is_dropped_unread_and_counted(
     three: Group, member: str, make_client: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As fast as one process can send; the member answers others all the while, and does not start an election."""
-    # However busy the machine is, that is more than so many.
+    """One client sends as fast as it can. The member keeps answering others, and does not start an election."""
+    # The client exceeds this rate even on a busy machine.
     monkeypatch.setattr(rate_limit, "FRAMES_PER_SECOND", 100)
     client = make_client().open(member)
     node = three.nodes[member]
@@ -269,7 +269,7 @@ def test_a_flood_is_dropped_unread_and_counted(
     while not service.shed["flood"]:
         for _ in range(2000):
             client.dialer.send(member, frame)
-        client.poll()  # which sends what did not fit at once
+        client.poll()  # sends the frames that did not fit into the socket
         answered += other.query(member, "status").status == "ok"
     assert answered > 0
     assert node.status().term == term
@@ -285,13 +285,13 @@ def _dial(path: str) -> socket.socket:
 
 
 def _framed(frame: bytes) -> bytes:
-    """As ZMTP frames it: one message of one part."""
+    """Return `frame` as a ZMTP message with one part."""
     return (b"\x00" + bytes([len(frame)]) if len(frame) < 256 else b"\x02" + struct.pack(">Q", len(frame))) + frame
 
 
 @pytest.fixture
 def deaf(three: Group, member: str, make_client: Maker) -> Iterator[Callable[..., Any]]:
-    """Says what it is given over a connection it never reads from."""
+    """A function that sends messages over a connection from which nothing is ever read."""
     connection = _dial(three.peers[member].removeprefix("ipc://"))
     identity = make_client("deaf").identity
     known = make_client("knows").open(member).identity
@@ -310,8 +310,10 @@ def deaf(three: Group, member: str, make_client: Maker) -> Iterator[Callable[...
 def test_a_client_that_does_not_read_makes_no_member_grow_or_stall(
     three: Group, member: str, make_client: Maker, deaf: Callable[..., Any]
 ) -> None:
-    """It asks for as much as it may, again and again. What is not read is dropped once the queues are full, and the
-    connection is after its heartbeats have not been answered."""
+    """The client keeps requesting large responses.
+
+    The member drops responses once its queues are full, and drops the connection when its heartbeats get no reply.
+    """
     honest = make_client("honest").open(member)
     for number in range(8):
         honest.do(member, commands.put, f"k{number}", bytes(60 * KIB))
@@ -328,12 +330,18 @@ def test_a_client_that_does_not_read_makes_no_member_grow_or_stall(
     assert service.shed["unsent"] > 0, "everything was queued"
     # 4000 answers of 120 KiB would be half a gigabyte.
     assert grown < 300 * MIB, f"{grown >> 20} MiB for a client that reads nothing"
-    until(lambda: all(client.name.partition("~")[0] != "deaf" for client in service.clients.values()), "forgotten")
+    until(
+        lambda: all(client.name.partition("~")[0] != "deaf" for client in service.clients.values()),
+        "the client to be dropped",
+    )
     serves(three, member, make_client)
 
 
 def test_large_frames_from_an_unknown_peer(three: Group, member: str, make_client: Maker) -> None:
-    """Each as large as a frame may be, from one who was never welcomed: counted, a few after a look at them."""
+    """A peer that never sent Hello sends 3 MiB frames.
+
+    All are counted, and some are inspected before they are dropped.
+    """
     counters, shed = three.nodes[member]._caller.running_loop().engine.counters, service_of(three, member).shed
     stranger = make_client()
     frame = encode(stranger.identity, "", QueryRequest(1, "get", ("k",)))

@@ -58,7 +58,7 @@ def test_a_new_member_is_added_and_started(durable: Group, directory: str, ask_l
     assert [member.name for member in asked.cluster.members()] == ["a", "b", "c", "d"]
     node = newcomer(durable, directory, "d")
     until(lambda: "d" in voters(asked), "the new member votes")
-    until(lambda: node.status().role == "follower", "it knows that it votes")
+    until(lambda: node.status().role == "follower", "the new member to learn that it votes")
     assert node.config.get("k", linearizable=True) == 1
     node.config["from d"] = 2
     assert asked.config.get("from d", linearizable=True) == 2
@@ -71,7 +71,10 @@ def test_a_new_member_is_added_and_started(durable: Group, directory: str, ask_l
 
 def test_a_node_that_starts_before_it_is_added_waits(durable: Group, directory: str) -> None:
     node = newcomer(durable, directory, "d")
-    until(lambda: len(node._caller.running_loop().engine.refusals.from_other_groups) == 3, "it is told that it is none")
+    until(
+        lambda: len(node._caller.running_loop().engine.refusals.from_other_groups) == 3,
+        "all three members to refuse the node",
+    )
     with pytest.raises(coord.Unavailable, match=r"group 'coord': . knows no member 'd'"):
         node.config.put("k", 2, timeout=0.5)
     durable.leader(among="abc").cluster.add("d", address(directory, "d"))
@@ -95,7 +98,7 @@ def test_a_learner_reads_and_does_not_vote(durable: Group, directory: str) -> No
     until(lambda: "d" in voters(leader), "the learner votes")
 
 
-def test_a_volatile_learner_needs_no_disk(durable: Group, directory: str) -> None:
+def test_an_in_memory_learner_needs_no_disk(durable: Group, directory: str) -> None:
     durable.leader().cluster.add("d", address(directory, "d"), learner=True)
     node = PartitionableNode(
         "d",
@@ -173,7 +176,7 @@ def test_a_lost_disk_is_refused_by_name_and_then_replaced(durable: Group, direct
     shutil.rmtree(os.path.join(directory, f"{lost}.data"))
     durable.start(lost)
     wiped = durable.nodes[lost]
-    until(lambda: wiped._caller.running_loop().engine.refusals.reason, "it is refused")
+    until(lambda: wiped._caller.running_loop().engine.refusals.reason, "the node to be refused")
     with pytest.raises(coord.IdentityError, match="replace the member"):
         wiped.config.put("k", 2, timeout=2.0)
     others = [name for name in durable.nodes if name != lost]
@@ -271,7 +274,9 @@ def test_a_change_that_would_lose_the_quorum_is_refused(durable: Group) -> None:
     gone, kept = (node.name for node in durable.followers())
     durable.nodes.pop(gone).stop()
     leader = durable.leader()
-    until(lambda: not {m.name: m for m in leader.cluster.members()}[gone].alive, "it is missed")
+    until(
+        lambda: not {m.name: m for m in leader.cluster.members()}[gone].alive, "the leader to report the member as down"
+    )
     with pytest.raises(coord.MembershipError, match=f"no answer from {gone}"):
         leader.cluster.remove(kept)
     leader.cluster.remove(gone)
@@ -317,7 +322,7 @@ def refused(members: Group, name: str, place: str, **arguments: object) -> str:
         **arguments,
     )
     with node:
-        until(lambda: node._caller.running_loop().engine.refusals.reason, "it is refused")
+        until(lambda: node._caller.running_loop().engine.refusals.reason, "the node to be refused")
         with pytest.raises(coord.IdentityError) as caught:
             node.config.put("k", 5, timeout=0.3)
     return str(caught.value)
@@ -335,7 +340,7 @@ def test_two_processes_with_one_name(durable: Group, directory: str, name: str, 
     )
     logged = durable.nodes[name]._caller.running_loop().engine.refusals._logged.copy().values()
     # While d was joining, the others may have refused it.
-    assert not [text for text in logged if "is waiting for 'd' to join" not in text], "the member itself is not meant"
+    assert not [text for text in logged if "is waiting for 'd' to join" not in text], "the real member logged a refusal"
     durable.nodes[name].config["k"] = 6
     converged(*durable.nodes.values())
 
@@ -379,7 +384,10 @@ def test_a_running_member_that_is_removed_or_replaced_stops(
     leader, lost = durable.leader(), durable.followers()[0]
     if not connected:
         lost.cut_off()
-        until(lambda: not {m.name: m for m in leader.cluster.members()}[lost.name].alive, "it is missed")
+        until(
+            lambda: not {m.name: m for m in leader.cluster.members()}[lost.name].alive,
+            "the leader to report the member as down",
+        )
     if change == "removed":
         leader.cluster.remove(lost.name)
     else:
@@ -387,9 +395,9 @@ def test_a_running_member_that_is_removed_or_replaced_stops(
     if not connected:
         # Wait until the leader has stopped notifying the removed member.
         leading = leader._caller.running_loop().engine.core.leading
-        until(lambda: lost.name not in leading.removed_members, "it is forgotten")
+        until(lambda: lost.name not in leading.removed_members, "the leader to forget the removed member")
         lost.reconnect()
-    until(lambda: lost._caller.running_loop().engine.failure is not None, "it stops itself")
+    until(lambda: lost._caller.running_loop().engine.failure is not None, "the removed member to stop")
     with pytest.raises(coord.IdentityError, match="give it an empty data directory"):
         lost.config.get("k")
     durable.stop(lost.name)
@@ -399,5 +407,5 @@ def test_a_running_member_that_is_removed_or_replaced_stops(
 
 def _run_until_it_fails(node: coord.Node) -> None:
     with node:
-        until(lambda: node._caller.running_loop().engine.failure is not None, "its old directory is of no use")
+        until(lambda: node._caller.running_loop().engine.failure is not None, "the node with the old directory to fail")
         node.status()

@@ -18,7 +18,7 @@ OPTIONS = coord.Options(heartbeat=0.05, election_timeout=(1.0, 2.0), default_tim
 
 
 class Hosts:
-    """Five places. The first three are the seeds."""
+    """Five hosts, a to e. The first three are the seeds."""
 
     def __init__(self, directory, stack):
         self.directory, self.stack = directory, stack
@@ -120,7 +120,7 @@ def test_the_error_lists_unresponsive_seeds(hosts):
         hosts.start("a").config.put("k", 1, timeout=0.2)
 
 
-def test_seeds_know_themselves_under_another_spelling(hosts):
+def test_a_seed_recognizes_its_own_address_under_another_host_name(hosts):
     hosts.seeds = [address.replace("127.0.0.1", "localhost") for address in hosts.seeds]
     nodes = [hosts.start(place, data_dir=None) for place in "abc"]
     hosts.await_voters(nodes[0], "abc")
@@ -144,7 +144,7 @@ def test_the_error_for_a_duplicate_name_gives_the_other_address(hosts):
             duplicate.config.put("k", 1, timeout=0.2)
         return f"'b' is taken by the member at {hosts.addresses['b']}" in str(caught.value)
 
-    until(refusal, "it is refused")
+    until(refusal, "the duplicate to be refused")
     hosts.await_voters(a, "abc")
 
 

@@ -23,7 +23,10 @@ def test_a_busy_leader_stays_and_a_stopped_one_is_replaced(tmp_path: Path) -> No
         witness = group.followers()[0]
         leader.pause()
         witness.call("put", key="k", value=2, timeout=60.0)
-        until(lambda: f"replacing {leader.name}: the leader's process stands still" in witness.tail(), "its log")
+        until(
+            lambda: f"replacing {leader.name}: the leader's process stands still" in witness.tail(),
+            "the reason in the follower's log",
+        )
         leader.resume()
         assert leader.call("entry", key="k", linearizable=True, timeout=60.0)[0] == 2
         assert leader.call("status")["role"] == "follower"

@@ -38,13 +38,13 @@ class Watcher:
         self.number = number
         self.prefix = prefix
         self.place: WatchPosition = BEGINNING
-        #: What there is, and every (key, revision) told as a change, in order.
+        #: The current keys. `changes` has the (key, revision) of each reported change, in order.
         self.keys: dict[str, Any] = {}
         self.changes: list[tuple[str, int]] = []
         self.resets = 0
         self._fresh: dict[str, Any] = {}
         self._read = 0
-        #: Every so many messages one is lost.
+        #: If this is N, every Nth message is dropped.
         self._loses = loses
         self._count = 0
         self.quiet = False
@@ -55,7 +55,7 @@ class Watcher:
         self.client.send(member, WatchRequest(self.number, self.prefix, self.place))
 
     def follow(self) -> None:
-        """Take in what has been heard."""
+        """Apply the updates that have arrived, and acknowledge them unless `quiet` is set."""
         self.client.poll(0.01)
         for where, message in self.client.received[self._read :]:
             if type(message) is WatchUpdate and message.number == self.number and where == self.member:
@@ -79,7 +79,7 @@ class Watcher:
                 self.keys, self._fresh = self._fresh, {}
         else:
             for key, value, revision, *rest in message.rows:
-                assert revision >= self.place[0], "it goes back"
+                assert revision >= self.place[0], "the revision decreased"
                 self.changes.append((key, revision))
                 if value is None:
                     del self.keys[key]
@@ -95,7 +95,7 @@ class Watcher:
             rows = group.nodes[member]._caller.running_loop().engine.machine.store.range(self.prefix)[1]
             return self.keys == {key: tuple(record[:6]) for key, record in rows}
 
-        until(same, "the client knows what its home knows")
+        until(same, "the watcher to catch up with the member")
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ def test_an_empty_prefix_with_nothing_in_it_is_answered(client: RawClient, membe
 
 
 def test_a_watch_resumes_on_another_member_without_a_gap(three: Group, client: RawClient, member: str) -> None:
-    """What changed meanwhile is told as changes, each once, though the client was nobody's for a while."""
+    """Each change is reported once, including those made while the client was not attached to any member."""
     other = next(name for name in three.nodes if name != member)
     config = three.nodes[other].config
     written = [("k", config.put("k", number)) for number in range(20)]
@@ -167,7 +167,7 @@ def test_a_watch_that_resumes_after_compaction_gets_the_current_state(
     watcher.catch_up(three, member)
     client.send(member, Unwatch(1))
     service = node._caller.running_loop().engine.service
-    until(lambda: not any(each.watches for each in service.clients.values()), "it is told no more")
+    until(lambda: not any(each.watches for each in service.clients.values()), "the watch to be removed")
     node.config.delete("k1")
     node.config.put("k3", 3)
     machine = node._caller.running_loop().engine.machine
@@ -180,7 +180,7 @@ def test_a_watch_that_resumes_after_compaction_gets_the_current_state(
 def test_the_initial_state_comes_in_pages_of_one_revision(
     three: Group, client: RawClient, member: str, monkeypatch
 ) -> None:
-    """While it is written to: the pages show one revision, and the changes follow."""
+    """Despite concurrent writes, the pages show one revision, and the changes follow."""
     # On a busy machine, the writes below delay an acknowledgement, and the member would send pages again.
     monkeypatch.setattr("coord._member.clients.subscriptions._RETRY_HEARTBEATS", 10**6)
     config = three.nodes[member].config
@@ -206,7 +206,7 @@ def test_the_initial_state_comes_in_pages_of_one_revision(
 
 
 def test_a_revision_that_is_too_large_for_a_message_comes_in_parts(three: Group, make_client: Maker) -> None:
-    """A session with thousands of keys ends: they all go in one revision."""
+    """A session with thousands of ephemeral keys ends, which deletes them all in one revision."""
     member = three.followers()[0].name
     owner, client = make_client("owner").open(member, ttl=5.0), make_client("client").open(member)
     operations = [commands.put_operation(f"k{number:04}", b"\x01", True) for number in range(2500)]
@@ -220,7 +220,7 @@ def test_a_revision_that_is_too_large_for_a_message_comes_in_parts(three: Group,
     watcher.catch_up(three, member)
     assert watcher.keys == {}
     assert len({revision for _, revision in watcher.changes}) == 1
-    # Some may have been told more than once.
+    # A part may have been sent more than once.
     parts = list(dict.fromkeys(each.upto for each in client.all(WatchUpdate) if not each.reset and each.rows))
     assert [bool(place[1]) for place in parts] == [*([True] * (len(parts) - 1)), False]
     assert len(parts) > 2
@@ -237,7 +237,7 @@ def test_lost_updates_are_resent(three: Group, client: RawClient, member: str) -
     watcher.catch_up(three, member)
     assert [change for change in written if change in watcher.changes] == watcher.changes
     told = [revision for _, revision in watcher.changes]
-    assert told == sorted(set(told)), "something was taken twice, or out of order"
+    assert told == sorted(set(told)), "a change was duplicated or reordered"
     assert len(told) + watcher.resets >= 40
 
 
@@ -268,14 +268,14 @@ def test_updates_to_a_stalled_client_are_bounded_and_end_in_a_reset(
     node._caller.running_loop().call(lambda: machine.history.reset(machine.store.revision), MAX_WAIT)
     client.send(member, WatchAck(1, watcher.place))
     watcher.catch_up(three, member)
-    # On a slow machine perhaps more than once: it is told again what it does not say that it has seen.
-    assert watcher.resets > resets, "it was not told what there is"
+    # A slow machine may see several resets, because the member resends what the client has not acknowledged.
+    assert watcher.resets > resets, "the watcher did not receive the current state"
 
     def all_seen() -> bool:
         watcher.follow()
         return served.unacked_bytes == 0
 
-    until(all_seen, "all is seen")
+    until(all_seen, "all updates to be acknowledged")
 
 
 def _has_update(client: RawClient, number: int) -> bool:
@@ -286,13 +286,14 @@ def test_too_many_watches(three: Group, client: RawClient, member: str) -> None:
     for number in range(WATCHES_MAX + 2):
         client.send(member, Observe(number, f"election {number}"))
         if number % 32 == 31:
-            # Who does not wait for answers is taken for a flood, and who does not read misses some.
+            # Wait for the responses. Otherwise the member would treat the requests as a flood, or drop unread
+            # responses.
             client.until(partial(_has_update, client, number), "the answers so far")
     client.until(lambda: len(client.all(Busy)) == 2, "it says so")
     assert {(busy.what, busy.reason) for busy in client.all(Busy)} == {("watch", WATCHES)}
     client.send(member, Unwatch(3))
     client.send(member, Observe(5000, "one more"))
-    # The others are told again and again, as this client never says that it has seen them.
+    # The other updates are resent repeatedly, because this client never acknowledges them.
     client.next(HolderUpdate, lambda update: update.number == 5000)
     service = three.nodes[member]._caller.running_loop().engine.service
     assert len(service.subscriptions) == WATCHES_MAX
@@ -311,12 +312,12 @@ def test_observing_an_election(three: Group, client: RawClient, member: str, mak
     update = client.next(HolderUpdate)
     assert update.holder is not None
     assert update.holder[:3] == (candidate.identity.name, token, b"here")
-    # Not seen, so it is told again; once it is, no more.
+    # The member resends the update until it is acknowledged.
     assert client.next(HolderUpdate).holder[:3] == update.holder[:3]
     client.send(member, WatchAck(7, (client.all(HolderUpdate)[-1].index, "", False)))
-    client.query(member, "status")  # answered behind all that was told before it was seen
+    client.query(member, "status")  # its response follows all updates from before the acknowledgement
     told = len(client.all(HolderUpdate))
     client.poll_for(0.5)
-    assert len(client.all(HolderUpdate)) == told, "what was seen is told again"
+    assert len(client.all(HolderUpdate)) == told, "an acknowledged update was resent"
     candidate.do(member, commands.release, "election:x", 1, token)
     assert client.next(HolderUpdate).holder is None

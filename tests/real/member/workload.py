@@ -46,7 +46,7 @@ class Workload:
             assert not thread.is_alive(), "a call hangs"
 
     def wait(self, acknowledged: int) -> None:
-        """Until so many writes have been acknowledged in all."""
+        """Wait until the total number of acknowledged writes reaches `acknowledged`."""
         with self._progress:
             done = self._progress.wait_for(
                 lambda: self._problems or self.history.acknowledged >= acknowledged, MAX_WAIT
@@ -59,7 +59,7 @@ class Workload:
             raise self._problems[0]
 
     def saw(self, member: str, process: int, key: str, revision: int, value: Any) -> None:
-        """A member has seen a change in its own copy."""
+        """Record that a member has seen a change in its own copy."""
         try:
             self.history.see((member, process), key, revision, value)
         except AssertionError as problem:

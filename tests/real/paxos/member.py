@@ -21,7 +21,7 @@ class Served(member_program.Served):
         return getattr(self._node.register(name), method)(*arguments, timeout=50.0)
 
     def load(self, what, seconds, callers=1):
-        """For each caller the times at which its calls began, and at which the last ended."""
+        """Return, for each caller, the start times of its calls and the end time of its last call."""
         register, config = self._node.register("load"), self._node.config
         call = {
             "set": partial(register.set, VALUE),
@@ -41,7 +41,7 @@ class Served(member_program.Served):
             return list(pool.map(work, range(callers)))
 
     def count(self):
-        """The sums of increments, until `enough`."""
+        """Increment a register until `enough` is called, and return the result of each increment."""
         return [self.register("count", "increment") for _ in iter(self._over.is_set, True)]
 
     def enough(self):
@@ -57,12 +57,14 @@ class Served(member_program.Served):
         engine.send_frame = lambda to, frame: to in self._cut or send(to, frame)
 
     def cut(self, names):
-        """Nothing that this member sends reaches them."""
+        """Drop all frames that this member sends to the members `names`."""
         self._cut = names
 
     def transact(self, key, cut_at=None, names=(), timeout=50.0, deaf=False):
-        """cut_at: `cut` when this step of the commit protocol is about to be sent. deaf: for good, and both
-        ways."""
+        """Run a three-phase commit, and drop frames to `names` from the protocol step `cut_at` on.
+
+        With `deaf`, the member also ignores all incoming Paxos frames from that step on, permanently.
+        """
         from support.databases import write
 
         say = commit_protocol.CommitProtocol._send

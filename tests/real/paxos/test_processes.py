@@ -30,7 +30,7 @@ def test_each_increment_happens_once_while_members_fail(tmp_path, rounds):
             step()
         group["a"].call("enough"), group["b"].call("enough")
         sums = sorted(total for future in counting for total in future.result(MAX_WAIT))
-        assert sums == list(range(1, len(sums) + 1)), "an increment was lost or doubled"
+        assert sums == list(range(1, len(sums) + 1)), "an increment was lost or duplicated"
         for member in group.alive:
             member.kill()
         group.start("b", "c")
@@ -68,7 +68,7 @@ def test_three_phases_with_cut_links(cluster, step, cut, commits):
         .ask("transact", key=f"cut{step}", cut_at=step, names=cut, timeout=50 if commits else 3)
         .exception(MAX_WAIT)
     )
-    assert outcome(postgres, f"cut{step}") == (error is None), "the caller was told the wrong outcome"
+    assert outcome(postgres, f"cut{step}") == (error is None), "the caller got the wrong outcome"
     group["a"].call("cut", names="")
     assert (error is None) if commits else isinstance(error, coord.TransactionAborted)
 

@@ -34,7 +34,7 @@ def locked(directory: Path) -> Iterator[SecureGroup]:
 
 @pytest.fixture
 def connect() -> Iterator[Callable[..., coord.Client]]:
-    """`coord.connect`, and `stop` at the end."""
+    """Like `coord.connect`, but stops each client at the end of the test."""
     clients: list[coord.Client] = []
 
     def make(*arguments: Any, **settings: Any) -> coord.Client:

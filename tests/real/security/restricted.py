@@ -14,7 +14,7 @@ Connect = Callable[..., coord.Client]
 
 @pytest.fixture
 def restricted_client(locked: SecureGroup, connect: Connect) -> Callable[..., coord.Client]:
-    """A client by that name, with a key and these rights."""
+    """A function that connects a client with the given name and permissions, and a new key."""
 
     def make(name: str, *permissions: str) -> coord.Client:
         locked.lines.append(" ".join(["client", name, locked.make_key(name), *permissions]))

@@ -146,7 +146,7 @@ def test_handshakes_that_time_out_do_not_suggest_a_wrong_key(monkeypatch) -> Non
 
 
 class HangsUpFirst(socketserver.BaseRequestHandler):
-    """Greets as libzmq does on a busy machine: it hangs up on another mechanism before it has named its own."""
+    """Acts like libzmq on a busy machine: if the peer's mechanism differs, it closes before it has sent its own."""
 
     def handle(self) -> None:
         with suppress(OSError):
@@ -173,7 +173,7 @@ def test_keys_at_only_one_end_are_reported_if_the_server_closes_first(
 
 
 def test_a_key_cannot_be_used_under_another_name(locked: SecureGroup) -> None:
-    """Here a worker's key claims to be member b's, and tells a to take over the leadership."""
+    """A connection with a worker's key claims to be member b, and asks a to take over the leadership."""
     keys, victim = locked.keys("worker"), locked.nodes["a"]
     assert victim._caller.loop is not None
     replica = victim._caller.loop.engine
@@ -222,11 +222,11 @@ def test_a_member_changes_its_key_while_the_others_run(locked: SecureGroup) -> N
     locked.lines.append(f"member b {locked.make_key('b-new')}")
     locked.write_list()
     locked.nodes["b"].stop()
-    # Whoever dials it has the old key first in the list, and finds by itself that it is the new one now.
+    # The list has b's old key first, so the other members must find out that b now uses the new one.
     renewed = locked.start("b", key="b-new")
     assert renewed.config.get("k", linearizable=True) == 1
     locked.nodes["a" if renewed.cluster.leader() != "a" else "c"].stop()
-    renewed.config["k"] = 2  # b is needed for a majority, so its connections stand
+    renewed.config["k"] = 2  # b is needed for a majority, so its connections work
 
 
 def test_a_revoked_key_stops_working_on_open_connections(locked: SecureGroup, connect: Connect) -> None:
@@ -234,8 +234,8 @@ def test_a_revoked_key_stops_working_on_open_connections(locked: SecureGroup, co
     client.config["k"] = 1
     locked.lines = [line for line in locked.lines if not line.startswith("client")]
     locked.write_list()
-    # Its connection stands, and what comes over it is refused; and so is another one.
-    until(lambda: any(locked.dropped(name, "forged") for name in "abc"), "what the client sends is dropped")
+    # The client's connection stays open, but its frames are dropped. A new connection is refused too.
+    until(lambda: any(locked.dropped(name, "forged") for name in "abc"), "the client's frames to be dropped")
     locked.nodes["a"].config["k"] = 2
     with pytest.raises(coord.CoordError):
         client.config.put("k", 3, timeout=1)
@@ -243,7 +243,7 @@ def test_a_revoked_key_stops_working_on_open_connections(locked: SecureGroup, co
 
 
 def test_a_member_reports_a_wrong_key_as_the_cause_of_having_no_leader(locked: SecureGroup) -> None:
-    """All that b and c know of a is that its key is another one than that in the list."""
+    """The key that member a uses differs from the one that b has in its list."""
     for name in "abc":
         locked.nodes[name].stop()
     locked.lines[0] = f"member a {locked.make_key('a-new')}"
@@ -256,14 +256,14 @@ def test_a_member_reports_a_wrong_key_as_the_cause_of_having_no_leader(locked: S
     locked.start("c", key="c-new").stop()
     until(
         lambda: node._caller.loop is not None and node._caller.loop.engine.peer_monitor.denied,
-        "b hears that a has another key",
+        "b to detect that a has another key",
     )
     with pytest.raises(coord.Unavailable, match="this process has the wrong key for that member"):
         node.config.put("k", 1, timeout=0.5)
 
 
 def test_processes_of_a_host_share_a_member_with_keys(locked: SecureGroup) -> None:
-    """They attach through a directory that is theirs alone, and show no key there."""
+    """The processes attach through their private data directory, which needs no key."""
     locked.nodes["c"].stop()
     arguments: dict[str, Any] = {
         "data_dir": locked.directory / "c",

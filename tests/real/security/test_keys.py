@@ -97,7 +97,7 @@ def test_an_invalid_list_of_keys_is_rejected(directory: Path, make: Callable[[Pa
         coord.Keys.load(directory / "a.key", directory / "allowed")
 
 
-def test_a_list_that_breaks_later_changes_nothing(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_invalid_or_missing_list_is_ignored_at_a_refresh(directory: Path, caplog: pytest.LogCaptureFixture) -> None:
     generate(str(directory / "a.key"))
     allowed = directory / "allowed"
     allowed.write_text(f"member a {A_KEY}\n")
@@ -131,7 +131,7 @@ def test_which_names_each_key_may_use(directory: Path) -> None:
     ]
 
 
-def test_a_node_whose_key_is_not_its_own_is_refused(directory: Path) -> None:
+def test_a_node_with_the_key_of_another_member_is_refused(directory: Path) -> None:
     public = generate(str(directory / "a.key"))
     keys = coord.Keys(coord.Keys.load(directory / "a.key").secret.hex(), members={"a": public, "b": A_KEY})
     coord.Node("a", bind="tcp://0.0.0.0:7400", peers={"a": "tcp://192.0.2.1:7400"}, keys=keys)

@@ -32,7 +32,7 @@ def test_access_to_the_map_is_limited_by_prefix(
     assert config.update("jobs/1", lambda value: value + 1) == 2
     assert config.keys("jobs/") == ["jobs/1"]
     replica = locked.nodes["a"]._caller.running_loop().engine
-    until(lambda: replica.machine.protocol == NEWEST, "all members are known to speak it")
+    until(lambda: replica.machine.protocol == NEWEST, "the newest cluster protocol version")
     with config.transaction() as change:
         change.require_revision("config/other", coord.ABSENT)
         change.require_exists("config/url")
@@ -52,7 +52,7 @@ def test_access_to_the_map_is_limited_by_prefix(
     transaction.put("other", 3)
     refused("write 'other'", transaction.commit)
     refused("watch 'other'", lambda: next(config.watch("other")))
-    # And what was refused was no reason to end anything: all in one session.
+    # The refusals have not ended the session.
     config["jobs/3"] = 3
     assert dict(locked.nodes["b"].config.items("jobs/", linearizable=True))["jobs/1"] == 2
     assert locked.nodes["a"].config.entry("other", linearizable=True) is None
@@ -68,13 +68,13 @@ def test_locks_and_elections(restricted_client: Callable[..., coord.Client]) -> 
     refused("lock 'other'", one.lock("other").describe)
     refused("lock 'election:other'", one.election("other").leader)
     with pytest.raises(coord.LockTimeout, match="does not let it lock 'election:other'"), one.election("other").lead(1):
-        raise AssertionError("it leads")
+        raise AssertionError("the client leads without the permission")
     refused("write 'k'", lambda: one.config.put("k", 1))
 
 
 def _await_newest(locked: SecureGroup) -> None:
     replicas = [node._caller.running_loop().engine for node in locked.nodes.values()]
-    until(lambda: all(one.machine.protocol == NEWEST for one in replicas), "all members are known to speak it")
+    until(lambda: all(one.machine.protocol == NEWEST for one in replicas), "the newest cluster protocol version")
 
 
 def test_registers_and_decisions(locked: SecureGroup, restricted_client: Callable[..., coord.Client]) -> None:
@@ -122,7 +122,7 @@ def test_a_read_only_client_observes_locks_and_elections(
     observer, one = restricted_client("observer", "read="), restricted_client("one", "read=reports/")
     with node.lock("reports/nightly") as hold, node.election("boss").lead(timeout=MAX_WAIT):
         for reader in (observer, one):
-            # From here on it is shown nothing older than the two grants, whichever member it is attached to.
+            # After this read, the client sees both grants, whichever member it is attached to.
             reader.config.get("reports/x", linearizable=True)
             assert [holder.token for holder in reader.lock("reports/nightly").describe().holders] == [hold.token]
         leader = observer.election("boss").leader()
@@ -140,7 +140,7 @@ def test_only_an_admin_changes_the_members(locked: SecureGroup, restricted_clien
     assert [member.name for member in usual.cluster.members()] == ["a", "b", "c"]
     refused("transfer leadership or change the membership", lambda: usual.cluster.remove("c"))
     refused("transfer leadership", usual.cluster.transfer_leadership)
-    # Neither the leader, who is asked, nor the member that would have to pass on the answer.
+    # Remove neither the leader, which handles the request, nor the member that forwards the response.
     name = next(name for name in "abc" if name not in (admin.home, admin.cluster.leader()))
     admin.cluster.remove(name)
     assert [member.name for member in admin.cluster.members()] == [each for each in "abc" if each != name]
@@ -161,7 +161,7 @@ def test_permissions_are_revoked_while_the_client_is_attached(
             return True
         return False
 
-    until(denied, "it may only read")
+    until(denied, "writes to be refused")
     assert one.config["k"] in (1, 2)
 
 

@@ -18,7 +18,7 @@ from coord.opening import Opened
 from coord.transports.curve import new_secret, public_of
 from real.security.secure_group import SecureGroup
 
-#: In values, and in what is too large, of the wrong type, or not as somebody expects it.
+#: The secret. It appears in valid values, and in values that are too large, of a wrong type, or in a failed call.
 CANARY = "canary-5fb1a0c2"
 
 
@@ -32,7 +32,7 @@ def shown(act: Callable[[], object]) -> str:
 
 
 def failures(node: coord.Node) -> dict[str, Callable[[], object]]:
-    # Not by its types: what is wrong with them is tried here, too.
+    # Any, because some of these calls pass wrong types on purpose.
     config: Any = node.config
     config["k"] = CANARY
     config["coord/counter/c"] = CANARY
@@ -62,7 +62,7 @@ def test_no_secret_appears_in_errors_logs_or_metrics(locked: SecureGroup, caplog
     outputs = {what: shown(act) for what, act in failures(node).items()}
     node.stop()
     outputs["after the end"] = shown(lambda: node.config.put("k", CANARY))
-    # Somebody whose key nobody knows, and a member that comes back with another's.
+    # A client with an unknown key.
     stranger = locked.make_key("stranger")
     assert stranger
     outputs["a stranger"] = shown(

@@ -15,7 +15,7 @@ import coord
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
-    """One that others may enter, with a short path."""
+    """A directory that other users may enter, with a short path."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         os.chmod(path, 0o777)
         yield Path(path)
@@ -33,7 +33,7 @@ def test_the_files_of_a_member_are_private_to_its_user(directory: Path, umask: i
             modes = {name: stat.S_IMODE(os.lstat(data / name).st_mode) for name in os.listdir(data)}
             assert {"attach.sock", "control.sock", "LOCK", "identity", "clients"} <= modes.keys()
             assert {name: mode for name, mode in modes.items() if mode != 0o600} == {}
-            # A group of users may rely on an address that was asked for.
+            # An explicit `bind` socket keeps the group's permissions, because a Unix group may rely on them.
             assert stat.S_IMODE(bind.stat().st_mode) == (0o770 if umask == 0 else 0o750)
     finally:
         os.umask(before)

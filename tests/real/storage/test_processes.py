@@ -16,7 +16,7 @@ from coord.errors import IdentityError
 from support.fork_server import ForkedProcess
 from support.storage_builders import appended, batch, open_data, open_storage, put
 
-#: Newer Pythons warn of a fork with threads about, which other tests may have left; the children here only use files.
+#: Newer Pythons warn about a fork while threads of other tests still run. The children here only use files.
 MAY_FORK = pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 
 HOLDER = """
@@ -46,7 +46,7 @@ def kill(process: ForkedProcess) -> None:
     process.wait()
 
 
-def test_pitfall_49_a_second_process_is_refused_and_told_who_has_it(tmp_path: Path) -> None:
+def test_pitfall_49_a_second_process_is_refused_with_the_pid_of_the_first(tmp_path: Path) -> None:
     with start("-c", HOLDER, f"{tmp_path}/m") as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == "held\n"
@@ -80,7 +80,7 @@ def test_kill_9_in_the_middle_of_writing_loses_nothing_acknowledged(fsync: str, 
 
 
 @MAY_FORK
-def test_pitfall_49_a_forked_child_lets_go_and_the_parent_goes_on(tmp_path: Path) -> None:
+def test_pitfall_49_a_forked_child_releases_its_files_and_the_parent_continues(tmp_path: Path) -> None:
     storage = open_storage(OsFiles(), f"{tmp_path}/m")
     storage.recover()
     put(storage, appended(1, 1, 1))
@@ -114,7 +114,7 @@ def test_pitfall_49_a_forked_child_lets_go_and_the_parent_goes_on(tmp_path: Path
 
 
 @MAY_FORK
-def test_pitfall_49_a_child_that_lives_on_does_not_keep_the_directory(tmp_path: Path) -> None:
+def test_pitfall_49_a_running_child_does_not_keep_the_directory_locked(tmp_path: Path) -> None:
     directory = open_data(OsFiles(), f"{tmp_path}/m")
     ready, go_on = os.pipe()
     child = os.fork()

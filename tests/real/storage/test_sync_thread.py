@@ -85,7 +85,7 @@ def open_threaded(files: OsFiles, path: Path, segment_bytes: int = 20_000) -> Di
     return storage
 
 
-def test_pitfall_45_a_stalled_sync_does_not_hold_the_caller_and_groups_what_waits(
+def test_pitfall_45_a_stalled_sync_does_not_block_the_caller_and_batches_later_writes(
     files: GatedFiles, tmp_path: Path
 ) -> None:
     storage = open_threaded(files, tmp_path)
@@ -120,13 +120,13 @@ def test_a_fast_disk_is_synced_inline(tmp_path: Path, monkeypatch: pytest.Monkey
         put(storage, appended(index, index, 1, size=200))
         done_here += storage.durable() == index
         progress.until(lambda index=index: storage.durable() == index)
-    # The others came while the thread prepared the next segment.
+    # The other writes arrived while the thread prepared the next segment.
     assert done_here > 100
     storage.close()
     assert [kept.first for kept in open_storage(OsFiles(), f"{tmp_path}/m").recover().batches] == list(range(1, 301))
 
 
-def test_only_the_first_sync_that_hangs_holds_the_caller(
+def test_only_the_first_sync_that_hangs_blocks_the_caller(
     files: GatedFiles, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disk_module, "INLINE_SYNC_SECONDS", 0.001)
@@ -136,7 +136,7 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
     timer = threading.Timer(0.5, files.gate.set)
     timer.start()
     put(storage, appended(1, 1, 1))
-    assert storage.durable() == 1  # it was held up until then
+    assert storage.durable() == 1  # the caller was blocked until the sync returned
     files.close_gate()
     put(storage, appended(2, 2, 1))
     assert files.waiting.wait(MAX_WAIT)
@@ -149,7 +149,7 @@ def test_only_the_first_sync_that_hangs_holds_the_caller(
         if storage._average_seconds < 0.5 / 16:
             break
     else:
-        pytest.fail("it counts for ever that one sync was slow")
+        pytest.fail("the average never recovered from one slow sync")
     storage.close()
 
 
@@ -217,7 +217,7 @@ def test_the_thread_marks_inline_syncs(tmp_path: Path, monkeypatch: pytest.Monke
     storage.close()
 
 
-def test_rolls_compacts_and_comes_back(tmp_path: Path) -> None:
+def test_the_log_recovers_after_rollovers_and_compactions(tmp_path: Path) -> None:
     storage = open_threaded(OsFiles(), tmp_path, segment_bytes=5000)
     progress = Progress(storage)
     for index in range(1, 301):
@@ -251,7 +251,7 @@ def test_the_next_segment_is_prepared_ahead(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(files, "create", watching)
     put(storage, appended(1, 1, 1, size=3000))
     assert prepared.wait(MAX_WAIT)
-    # Rolling takes the prepared one: nothing is created for it.
+    # The rollover uses the prepared segment, and creates no file.
     prepared.clear()
     put(storage, appended(2, 2, 1, size=2000))
     storage.close()
@@ -334,7 +334,7 @@ def test_close_does_not_wait_for_a_hanging_sync(
     assert files.waiting.wait(MAX_WAIT)
     storage.close()
     assert "has not returned" in str(storage.failure)
-    # The thread may still write, so nobody else gets the directory until it has ended.
+    # The thread may still write, so the directory stays locked until the thread has ended.
     with pytest.raises(IdentityError, match="in use by this process"):
         open_storage(OsFiles(), f"{tmp_path}/m")
     thread = storage._thread

@@ -48,7 +48,7 @@ def test_a_seed_gives_the_same_trace_in_another_process() -> None:
 
 
 def _other_python() -> str | None:
-    """Some interpreter of another version from 3.10 on."""
+    """Return an interpreter of another Python version, 3.10 or later, or None."""
     home = Path.home() / ".pyenv" / "versions"
     for minor in (13, 10, 12, 11):
         if minor == sys.version_info[1]:
@@ -67,7 +67,7 @@ def test_a_seed_gives_the_same_trace_in_another_python(tmp_path: Path) -> None:
     python = _other_python()
     if python is None:
         pytest.skip("there is no other Python here")
-    # The simulation needs no socket, and msgpack works without its extension: so no packages need be built for it.
+    # No package must be built, because the simulation needs no socket, and msgpack works without its extension.
     (tmp_path / "zmq").mkdir()
     for module in ("__init__", "backend", "utils"):
         (tmp_path / "zmq" / f"{module}.py").write_text(

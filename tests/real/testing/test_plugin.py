@@ -63,7 +63,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     write(information, "Metadata-Version: 2.1\nName: coord\nVersion: 0\n", "METADATA")
     write(information, f"[pytest11]\n{points}\n", "entry_points.txt")
     modules = sorted(path.relative_to(HOME).as_posix() for path in (HOME / "coord").rglob("*.py"))
-    # What pytest reads to know whose assertions to rewrite.
+    # pytest reads RECORD to find the modules whose assertions it rewrites.
     write(information, "".join(f"{module},,\n" for module in modules), "RECORD")
     return directory
 
@@ -122,7 +122,7 @@ def test_the_unused_plugin_imports_almost_nothing(tmp_path: Path) -> None:
     assert code == 0, text
     found = re.search(r"loaded \[(.*)\]", text)
     assert found, text
-    # The second is there where coord is installed.
+    # `coord.testing.autoload` is loaded only if coord is installed.
     assert {name.strip("' ") for name in found[1].split(",")} <= {
         "coord.testing",
         "coord.testing.autoload",
@@ -160,7 +160,7 @@ def test_the_seed_comes_from_the_name_and_can_be_given(tmp_path: Path) -> None:
     write(tmp_path / "deeper", FAILING, "test_other.py")
     first = seeds(run(tmp_path, *PLUGIN, "test_it.py")[1])
     assert len(set(first)) == 2
-    assert seeds(run(tmp_path / "deeper", *PLUGIN)[1]) == first, "another directory, the same tests"
+    assert seeds(run(tmp_path / "deeper", *PLUGIN)[1]) == first, "the seeds depend on the directory"
     assert seeds(run(tmp_path, *PLUGIN, "test_it.py", "--coord-seed=11")[1]) == ["11", "11"]
 
 
@@ -182,7 +182,7 @@ def test_the_code_in_the_documentation_runs(tmp_path: Path) -> None:
     # Blocks that start with a file name form one project, which test_in_memory.py runs.
     found = [block for block in blocks(DOCS) if not block.startswith("# ")]
     for number, block in enumerate(found):
-        # One that is no test runs as it is, when it is imported.
+        # A block without a test runs when it is imported.
         extra = "" if "def test_" in block else "\ndef test_it_was_imported():\n    pass\n"
         write(tmp_path, block + extra, f"test_block_{number}.py")
     code, text = run(tmp_path, *PLUGIN)

@@ -49,7 +49,7 @@ for thread in set(threading.enumerate()) - {threading.current_thread()}:
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
 def test_no_port_no_file_and_no_thread_is_left(tmp_path: Path) -> None:
-    """In a process of its own: in this one, what earlier tests have left may open or close descriptors meanwhile."""
+    """Runs in a subprocess, because leftovers of earlier tests may open or close file descriptors in this one."""
     environment = {**os.environ, "PYTHONPATH": str(Path(coord.__file__).parent.parent)}
     subprocess.run([sys.executable, "-c", LEAVES_NOTHING], cwd=tmp_path, env=environment, timeout=MAX_WAIT, check=True)
     assert list(tmp_path.iterdir()) == []
@@ -59,7 +59,7 @@ def test_calls_from_many_threads_while_leaders_die(group: Group) -> None:
     def count(name: str) -> int:
         done = 0
         for _ in range(20):
-            # The node of a member that was killed is over; the next one is asked.
+            # The node of a killed member stays closed, so look up the member's current node each time.
             try:
                 group[name].config.update("n", lambda value: value + 1, default=0)
             except (coord.ClosedError, coord.OutcomeUnknown):
@@ -140,7 +140,7 @@ def test_close_returns_with_all_members_partitioned_and_calls_waiting() -> None:
     for future in futures:
         with pytest.raises(coord.CoordError):
             future.result(MAX_WAIT)
-    until(lambda: coord_threads() == [], "the end of its threads")
+    until(lambda: coord_threads() == [], "the group's threads to end")
 
 
 def test_twenty_groups_in_a_row() -> None:
@@ -148,4 +148,4 @@ def test_twenty_groups_in_a_row() -> None:
     for _ in range(20):
         with Group() as group:
             group["a"].config["k"] = 1
-    until(lambda: coord_threads() == [], "the end of its threads")
+    until(lambda: coord_threads() == [], "the group's threads to end")

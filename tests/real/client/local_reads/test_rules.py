@@ -1,4 +1,8 @@
-"""Each rule of local reads, with a member and two workers in this process. See docs/internals/design.md."""
+"""Each rule of local reads, with a member and two workers in this process.
+
+A worker remembers the answers to its reads, and the member sends it a notice when one changes. See
+docs/internals/design.md.
+"""
 
 import asyncio
 import os
@@ -145,7 +149,7 @@ def test_an_answer_that_was_in_flight_during_a_notice_is_not_kept(site, monkeypa
         answer = original(view, name, *arguments, **options)
         patch.undo()
         site.writer.config["flags/a"] = 2
-        assert site.is_local(partial(site.reader.config.get, "other"))  # as another thread, it consumes the notice
+        assert site.is_local(partial(site.reader.config.get, "other"))  # consumes the notice, as another thread could
         return answer
 
     with monkeypatch.context() as patch:
@@ -196,7 +200,7 @@ def test_an_installed_snapshot_discards_the_answers(site, monkeypatch):
     assert "flags/a" not in site.reader.config
 
 
-def test_a_member_hangs_up_before_it_releases_its_directory(site, monkeypatch):
+def test_a_member_closes_its_connections_before_it_releases_its_directory(site, monkeypatch):
     site.remember("flags/a")
     connection = site.memory.connection
     member = site.member

@@ -20,7 +20,7 @@ from simulated.elastic.faults import Faults
 from simulated.elastic.simulation import OPTIONS, PROTOCOL_0_4, STOP_SECONDS, ElasticSimulation, Pod
 
 Results = dict[str, float]
-#: The least seconds between two lookups at rest. A lookup is two queries: A and AAAA.
+#: The minimum seconds between two lookups in an idle group. A lookup is two queries: A and AAAA.
 _REST_INTERVAL = 10.0
 
 

@@ -22,7 +22,7 @@ def metrics(pod: Pod) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("leaders_killed", [0, 2])
-def test_beside_an_old_member_the_first_leaders_minute_ends_before_a_grant(leaders_killed, caplog):
+def test_with_an_old_member_the_first_grant_waits_for_the_first_leaders_minute_to_end(leaders_killed, caplog):
     sim = ElasticSimulation(1)
     sim.wall_start = MINUTE - 100
     sim.deploy(2, max_version=PROTOCOL_0_4)

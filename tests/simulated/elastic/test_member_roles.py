@@ -176,7 +176,7 @@ def test_a_member_without_a_majority_gives_up_before_its_timeout():
     assert 6 < stop(sim, [last]) < 12
 
 
-def test_an_announcement_expires_if_the_member_restarts():
+def test_a_leave_announcement_expires_if_the_member_restarts():
     sim = settled(3)
     learner = sim.add_pod()
     sim.wait_until_settled()
@@ -195,7 +195,7 @@ def test_an_announcement_expires_if_the_member_restarts():
 
 
 @pytest.mark.parametrize(("stage", "other_directory"), [(0, False), (200, False), (Leaving.URGENT, True)])
-def test_invalid_announcements_are_ignored(stage, other_directory):
+def test_invalid_leave_announcements_are_ignored(stage, other_directory):
     sim = settled(3)
     leader, sender = sim.leader(), followers(sim)[0].replica.identity
     sender = sender._replace(incarnation=sender.incarnation ^ other_directory)
@@ -248,7 +248,7 @@ def test_removed_members_are_forgotten():
     assert max(map(len, tables)) <= 4
 
 
-def test_a_member_is_forgotten_even_if_its_notice_outlasts_the_next_change(monkeypatch):
+def test_a_removed_member_is_forgotten_even_if_notifying_it_outlasts_the_next_change(monkeypatch):
     sim = settled(3)
     core = sim.leader().replica.core
     departed = followers(sim)[0]
@@ -320,7 +320,7 @@ def test_a_group_with_static_seeds_becomes_elastic_by_a_rolling_restart():
     sim.finish()
 
 
-def test_one_copy_of_the_registers_does_not_delay_another_clean_stop():
+def test_copying_the_registers_for_one_clean_stop_does_not_delay_another():
     sim = settled(5, voters=5)
     increment(sim)
     # The policy turns to the second voter while the registers are being copied away from the first.

@@ -1,4 +1,4 @@
-"""A few seeds of every scenario of elastic groups, and of every mutant. `python tests elastic` runs more."""
+"""Runs every scenario and every mutant of elastic groups with a few seeds. `python tests elastic` runs more."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_scenario(name, seed):
     assert SCENARIOS[name](Run(seed))
 
 
-def test_a_seed_repeats():
+def test_the_same_seed_gives_the_same_trace():
     first, second = [], []
     for lines in (first, second):
         SCENARIOS["scaling"](Run(0, trace=lines.append))

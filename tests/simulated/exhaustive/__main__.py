@@ -1,6 +1,6 @@
-"""Search a scope: ``python tests exhaustive --terms 2 --entries 2 --crashes 1``; or all that have a name: ``--known``.
+"""Search one scope (``python tests exhaustive --terms 2 --entries 2 --crashes 1``), or all named scopes (``--known``).
 
-Messages are lost, repeated and reordered without bound, so there are no options for that.
+Messages can always be lost, repeated and reordered without limit, so there are no options for that.
 """
 
 from __future__ import annotations

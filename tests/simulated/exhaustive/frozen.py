@@ -1,18 +1,18 @@
-"""One member as a value: its real `Core` and its disk, taken apart into tuples (`freeze`) and built again (`thaw`).
+"""Converts a member, which is a real `Core` and its disk, to nested tuples (`freeze`) and back (`thaw`).
 
-Equal members are equal tuples, so a search visits each once; and a member that was thawed is a copy, so inputs can be
-tried on it without harm to anybody. Nothing of a core is left out silently: a field either is in the tuple, or follows
-from others, or is constant here and asserted to be so, or is a time. `KNOWN_FIELDS` lists them all, and a test holds
-that list against the classes: a field added to the core fails it until somebody decides which of these it is.
+Equal members give equal tuples, so the search visits each only once. A thawed member is a copy, so inputs can be tried
+on it without side effects. Every field of a core is either in the tuple, derived from it, asserted to be constant, or a
+timestamp. `KNOWN_FIELDS` lists the fields, and a test compares that list with the classes. A new field of the core
+fails that test until it is handled here.
 
-What is abstracted:
+The frozen form abstracts from three things:
 
-- *Time.* A frozen core remembers no times: thawed, everything it ever noted happened just now. What it does about time
-  passed, an input says: it comes at once, or "late", after more than every timeout. So whether a timer has run out is a
-  free choice at each input, which allows more than any clock would. Batches all bear the cluster time 0.
-- *Chance.* Election timeouts are all the shortest: late is late. The number a follower's reads begin with is one
-  thousand more with each life, for what is random there only has to differ.
-- *Order* of what is sent at once: there is none, the network has none either.
+- *Time.* A frozen core has no timestamps. After thawing, every recorded event appears to have just happened. Each input
+  arrives either immediately or "late", which means after every timeout. Whether a timer has expired is thus a free
+  choice at each input, which allows more behaviours than a real clock does. All batches have the cluster time 0.
+- *Randomness.* Every election timeout is the shortest, because a late input exceeds all of them anyway. A follower's
+  first read number grows by 1000 with each restart. It is random in production, but only has to differ.
+- *Order.* The messages of one iteration are unordered, because the network does not keep their order either.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ from coord._consensus.raft.transfers import Transfer
 from coord._consensus.wire.version import NEWEST
 
 NAMES = ("a", "b", "c")
-#: What every thawed core takes for the present.
+#: The current time of every thawed core.
 NOW = 1000.0
 #: Longer than every timeout.
 LATE = 10.0
-#: Of one life of a follower's reads to the next.
+#: A follower's first read number grows by this much with each restart.
 READ_IDS_PER_START = 1000
 #: The initial membership. It has every incarnation, so a leader's first entry is a no-op.
 MEMBERSHIP = Membership(
@@ -74,12 +74,12 @@ FrozenBatch = tuple[int | bytes, int, int, int]
 FrozenLog = tuple[FrozenBatch, ...]
 #: (class, field, ...)
 FrozenMessage = tuple[Any, ...]
-#: To whom, and what.
+#: (recipient, message)
 FrozenSend = tuple[str, FrozenMessage]
 
 
 class FrozenPersist(NamedTuple):
-    """A write asked of the disk and not yet durable. `current`: no truncation has come since."""
+    """A write that is not durable yet. `current` means that the log has not been truncated since."""
 
     hard_state: tuple[int, str] | None
     truncate_from: int | None
@@ -128,7 +128,7 @@ class FrozenReign(NamedTuple):
 
 
 class FrozenCore(NamedTuple):
-    """All of a core between two iterations that its future depends on."""
+    """All state that a core keeps between two iterations and that affects its behaviour."""
 
     term: int
     vote: str
@@ -168,7 +168,7 @@ class Local(NamedTuple):
     disk: FrozenDisk
 
 
-#: Every field of these classes, and that it is thought of here.
+#: Every field of these classes. Listing a field confirms that this module accounts for it.
 KNOWN_FIELDS: dict[type, set[str]] = {
     Core: {
         *("name", "incarnation", "settings", "rng", "now", "damage", "term", "vote", "role", "leader", "snapshot"),
@@ -217,7 +217,7 @@ KNOWN_PARTS = {
 
 
 class FixedChance:
-    """In place of a random source."""
+    """A deterministic replacement for the core's random source."""
 
     def __init__(self, number: int) -> None:
         self._number = number
@@ -292,7 +292,7 @@ _FIELDS = {
 
 
 def freeze(core: Core, disk: FrozenDisk) -> Local:
-    """`core`, between two iterations, and what is durable of it."""
+    """Return the frozen form of `core`, which must be between two iterations, and of its disk."""
     _check_constants(core)
     electing = core.role in (PRE_CANDIDATE, CANDIDATE)
     forwarded = core.forwarded
@@ -305,7 +305,7 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
         freeze_log(core.log._batches),
         core.log.persisted,
         core.commit,
-        # Nobody else looks at them, and they begin anew with each election.
+        # Votes matter only during a campaign, and each election resets them.
         frozenset(core.election.granted) if electing else frozenset(),
         frozenset(core.election.refused) if electing else frozenset(),
         core.verified,
@@ -322,7 +322,7 @@ def freeze(core: Core, disk: FrozenDisk) -> Local:
 
 
 def _check_constants(core: Core) -> None:
-    """What this search does not bring about; were it to happen, it would get lost."""
+    """Assert that the state which the frozen form omits is unused. Otherwise freezing would lose it."""
     log = core.log
     unused = (
         core.seen,
@@ -389,7 +389,7 @@ def _freeze_progress(progress: Progress) -> FrozenProgress:
 
 
 def thaw(local: Local, settings: RaftSettings) -> Core:
-    """A core that goes on from `local`; see `freeze`."""
+    """Return a live core in the state `local`. This reverses `freeze`."""
     frozen = local.core
     number, gathering, asked = frozen.forwarded
     core = start(local.name, FrozenDisk(frozen.saved, frozen.log, frozen.commit), settings, number)
@@ -415,10 +415,10 @@ def thaw(local: Local, settings: RaftSettings) -> Core:
 
 
 def start(name: str, disk: FrozenDisk, settings: RaftSettings, number: int = 0) -> Core:
-    """A process that begins with this on its disk."""
+    """Return the core of a process that starts from `disk`."""
     begin = InitialState(MEMBERSHIP, 0, HardState(*disk.hard_state), None, thaw_log(disk.log), disk.commit)
     core = Core(name, INCARNATIONS[name], settings, FixedChance(number), begin, NOW)
-    # The state is rebuilt by applying again what is known to be committed, which changes nothing outside.
+    # A restart applies the committed entries again, which has no visible effect.
     core.handed = core.applied = core.commit
     for index, membership in core.history.between(0, core.commit):
         core.membership_committed = index
@@ -459,9 +459,9 @@ def _thaw_reign(core: Core, reign: FrozenReign) -> None:
 
 
 def forget_times(core: Core) -> None:
-    """All that this core noted the time of, it now takes to have happened at `NOW`, and it is `NOW`."""
+    """Set the core's clock, and all timestamps that it has recorded, to `NOW`."""
     core.now = core.leader_contact = core.led_since = core.forwarded.requested_at = NOW
-    # A majority may found the group at once.
+    # A majority may bootstrap the group immediately.
     core.election.wait_for_all_until = NOW
     core.clock_base = 0
     core.election.due = NOW + core.settings.election_timeout[0]
@@ -479,11 +479,11 @@ def forget_times(core: Core) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Other names.
+# Renaming members.
 
 
 def rename(value: Any, names: dict[str, str]) -> Any:
-    """`value`, which is frozen, with the members' names changed. No other text in it is a member's name."""
+    """Return the frozen `value` with the members renamed. No other string in it may equal a member's name."""
     if isinstance(value, str):
         return names.get(value, value)
     if isinstance(value, tuple):
@@ -495,5 +495,5 @@ def rename(value: Any, names: dict[str, str]) -> Any:
 
 
 def swap_names(order: tuple[int, ...]) -> dict[str, str]:
-    """The names of those members that stand in the places `order` says: the first takes the place `order[0]`."""
+    """Return the renaming for a permutation: the member at position `i` gets the name at position `order[i]`."""
     return {name: NAMES[place] for name, place in zip(NAMES, order, strict=True)}

@@ -65,7 +65,7 @@ Step = tuple[int, Input]
 
 
 class Violation(AssertionError):
-    """Something that must never happen has."""
+    """An invariant was violated."""
 
 
 def require(condition: object, wrong: str) -> None:
@@ -75,16 +75,17 @@ def require(condition: object, wrong: str) -> None:
 
 @dataclass
 class Iteration:
-    """What came of an input."""
+    """The result of one input."""
 
     local: Local
     sends: set[FrozenSend] = field(default_factory=set)
-    #: It says so to `to`: (to, term, index, term of that entry); on its disk, or only in its log.
+    #: The entries that the member acknowledges as durable, and those that it only reports as matching in its log. Each
+    #: is (recipient, term, index, term of that entry).
     acknowledged: set[tuple[str, int, int, int | None]] = field(default_factory=set)
     agreed: set[tuple[str, int, int, int | None]] = field(default_factory=set)
     #: (read, index)
     reads: set[tuple[int, int]] = field(default_factory=set)
-    #: An index it answers another's read with.
+    #: The indexes with which it answers other members' read requests.
     told: set[int] = field(default_factory=set)
     won: bool = False
     committed: bool = False
@@ -94,7 +95,7 @@ class Iteration:
 
     @property
     def claims(self) -> bool:
-        """Is there anything that others could contradict?"""
+        """Whether the iteration has a result that must be checked against the other members."""
         return bool(
             self.acknowledged
             or self.agreed
@@ -116,7 +117,7 @@ class Process:
         self._scope = scope
         #: Hard states that were durable at some moment of this iteration.
         self._durable = [disk.hard_state]
-        #: Votes told in this iteration, by term.
+        #: The votes sent in this iteration, by term.
         self._votes: dict[int, str] = {}
         self._made = Iteration(None)
 
@@ -125,7 +126,7 @@ class Process:
         return cls(thaw(local, scope.settings()), local.disk, scope)
 
     def iteration(self, given: Input) -> Iteration:
-        """Take `given` in. Raises Violation."""
+        """Run one iteration with the input `given`. Raise Violation if an invariant breaks."""
         core = self.core
         forget_times(core)
         before = freeze(core, self.disk)
@@ -146,7 +147,7 @@ class Process:
         except Violation:
             raise
         except AssertionError as error:
-            # The core states some of what must hold itself.
+            # The core asserts some invariants itself.
             raise Violation(f"the core's own assertion: {error}") from error
         core = self.core
         forget_times(core)
@@ -204,7 +205,7 @@ class Process:
         self.core = start(core.name, self.disk, core.settings, number)
 
     def _sync(self, count: int) -> int:
-        """The oldest `count` writes become durable; the last one's number."""
+        """Make the oldest `count` writes durable, and return the sequence number of the last."""
         seq = 0
         for persist, _, _, _ in list(self.core.writes.in_flight)[:count]:
             self._write(persist)
@@ -212,15 +213,18 @@ class Process:
         return seq
 
     def _keeps(self, term: int, vote: str) -> bool:
-        """Can it never vote for another in `term`? So it is when the disk knows this vote; or a newer term, as when it
-        heard of that within the iteration of its vote."""
+        """Return whether the member can never vote for another candidate in `term`.
+
+        That holds if the disk has this vote. It also holds if the disk has a newer term, which may have arrived in the
+        same iteration as the vote.
+        """
         before = self._votes.setdefault(term, vote)
         # A vote for a member that is being removed is stored under its placeholder's ID.
         stored = {(term, vote), (term, placeholder_of(vote, INCARNATIONS[vote]))}
         return before == vote and (not stored.isdisjoint(self._durable) or self.disk.hard_state[0] > term)
 
     def _promise(self, condition: object, wrong: str) -> None:
-        """Breaking it does no harm by itself."""
+        """Check an invariant whose violation is harmless by itself, unless the scope is `harm_only`."""
         require(condition or self._scope.harm_only, wrong)
 
     def _write(self, persist: Persist) -> None:
@@ -260,7 +264,7 @@ class Process:
         self.core.applied_to(batches[-1].last)
 
     def _send(self, send: Send) -> None:
-        """A message may say no more than this member's disk would remember, and nothing it is not."""
+        """Record a message, and check that it claims nothing that the sender's disk or role does not support."""
         message, core, disk, made = send.message, self.core, self.disk, self._made
         free = self._scope.pre_votes != REAL and isinstance(message, VoteRequest | VoteResponse) and message.pre
         if free:
@@ -322,7 +326,7 @@ def log_end(log: tuple[tuple[int, int, int, int], ...]) -> int:
 
 
 def log_term(log: tuple[tuple[int, int, int, int], ...], index: int) -> int | None:
-    """Term of the entry at `index`; 0 before the first; None: not there."""
+    """Return the term of the entry at `index`: 0 for index 0, and None if the log lacks the entry."""
     if index == 0:
         return 0
     for _, term, first, count in log:
@@ -332,7 +336,7 @@ def log_term(log: tuple[tuple[int, int, int, int], ...], index: int) -> int | No
 
 
 def inputs(local: Local, scope: Scope, reads: int) -> list[Input]:
-    """What may happen to this member besides messages and crashes; `reads` were asked before."""
+    """Return the member's possible inputs, except messages and crashes. `reads` counts the reads started so far."""
     core = local.core
     found: list[Input] = []
     if core.halted:
@@ -362,10 +366,10 @@ def inputs(local: Local, scope: Scope, reads: int) -> list[Input]:
 
 
 def deliveries(local: Local, scope: Scope, sender: str, message: FrozenMessage) -> list[Input]:
-    """In how many ways this message may arrive: at once, or late, where that can make a difference."""
+    """Return the ways in which the message can arrive: immediately, and also late if that makes a difference."""
     kind, reign = message[0], local.core.reign
     if reign is not None and kind is ReadRequest:
-        # Each time it arrives it begins another round, or waits once more: without bound, but for this.
+        # Each delivery starts another round or parks another read, so the search would never end without a limit.
         full = reign.rounds >= scope.rounds or (sender, message[2]) in reign.parked
         return [] if full else [("deliver", False, (sender, message))]
     if kind is VoteRequest:

@@ -67,7 +67,7 @@ LARGE: dict[str, tuple[Scope, int]] = {
 
 
 def problem_of(outcome: Outcome, states: int) -> str:
-    """What is wrong with a search of a scope that has so many states, or ""."""
+    """Describe what is wrong with the search of a scope that should have `states` states, or return ""."""
     if outcome.violation:
         return outcome.violation
     if not outcome.complete:

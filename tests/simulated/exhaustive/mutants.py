@@ -21,9 +21,9 @@ class Mutant:
     #: In `owner.name`, `old` becomes `new`: (owner, name, old, new).
     edits: tuple[tuple[Any, str, str, str], ...]
     scope: Scope
-    #: Where the harm shows that comes of it, if not there too.
+    #: The scope in which the user-visible harm appears, if it is not `scope`.
     harm_scope: Scope | None = None
-    #: False: only the broken promise shows in a small scope.
+    #: False if a small scope shows only the broken invariant, but no user-visible harm.
     harm: bool = True
 
 
@@ -32,7 +32,7 @@ def applied(mutant: Mutant) -> AbstractContextManager[None]:
     return rewritten(Edit(*edit) for edit in mutant.edits)
 
 
-#: Fewest states in which most mutants show.
+#: The smallest scopes that catch most mutants.
 _TWO_TERMS = Scope(terms=2, entries=1, pre_votes=INSTANT, disk_answers=INSTANT)
 _CRASH = Scope(terms=1, entries=1, crashes=1, pre_votes=INSTANT, disk_answers=INSTANT)
 _SLOW = Scope(terms=1, entries=1, pre_votes=INSTANT)
@@ -46,7 +46,7 @@ _READS = Scope(
     disk_answers=INSTANT,
     opening=("a stands", "a > b", "b > a", "a > b", "b > a"),
 )
-#: By now "b" leads as well; what "c" answered to "a" before is still under way.
+#: "b" has become a leader too, and the earlier response from "c" to "a" is still in flight.
 TWO_LEAD = replace(
     _READS,
     old_messages=False,
@@ -130,7 +130,7 @@ MUTANTS = [
             entries=0,
             crashes=1,
             pre_votes=INSTANT,
-            # The first entry of "a" is on its own disk, and "b" has heard of it.
+            # The first entry of "a" is on its own disk, and "b" has received it.
             opening=("a stands", "a syncs", "a > b", "b syncs", "b > a", "a syncs", "a > b"),
         ),
     ),
@@ -166,7 +166,7 @@ MUTANTS = [
         "an acknowledgement names the end of the log",
         (
             (follower, "on_append", "batches[-1].last if batches else previous", "core.log.last_index"),
-            # With hints there is never a matching append before a conflicting one, so that alone would do no harm.
+            # With hints, a matching append never precedes a conflicting one, so the first edit alone would be harmless.
             (leader, "_refused", "log.newest_not_above(message.hint_index, message.hint_term)", "log.base, 0"),
         ),
         Scope(

@@ -16,17 +16,20 @@ from simulated.exhaustive.iteration import Iteration, log_end, log_term, require
 
 
 class History(NamedTuple):
-    """What happened, as far as a present state does not tell: it holds no names, so it suits everybody."""
+    """Past events that the current state does not show.
 
-    #: Of each entry ever committed: (its term, the term of the leader that committed it).
+    It contains no names, so renaming members does not affect it.
+    """
+
+    #: For each entry ever committed: (its term, the term of the leader that committed it).
     committed: tuple[tuple[int, int], ...] = ()
     crashes: int = 0
-    #: How much was committed when each read was asked.
+    #: The number of committed entries when each read started.
     asked: tuple[int, ...] = ()
 
 
 def check_group(iteration: Iteration, group: Sequence[Local], history: History, *, harm_only: bool) -> History:
-    """`iteration` has led to `group`: raises Violation, or returns what is known now."""
+    """Check the `group` that `iteration` has produced. Raise Violation, or return the updated history."""
     local = iteration.local
     if iteration.log_changed:
         for other in group:
@@ -57,7 +60,7 @@ def check_group(iteration: Iteration, group: Sequence[Local], history: History, 
 
 
 def _committed(local: Local, group: Sequence[Local], history: History, harm_only: bool) -> History:
-    """State machine safety, and what it takes to commit."""
+    """Check state machine safety and the conditions for a commit, and add the new entries to the history."""
     core, known = local.core, history.committed
     for index in range(1, min(core.commit, len(known)) + 1):
         term, was = log_term(core.log, index), known[index - 1][0]
@@ -84,7 +87,7 @@ def _committed(local: Local, group: Sequence[Local], history: History, harm_only
 
 
 def _leader_is_complete(local: Local, history: History) -> None:
-    """It holds all that was committed up to its term. An older leader, not yet aware of a newer one, may lack more."""
+    """Check that a leader has every entry committed up to its term. It may lack entries that newer terms committed."""
     core = local.core
     if core.role != LEADER:
         return
@@ -98,8 +101,10 @@ def _leader_is_complete(local: Local, history: History) -> None:
 
 @cache
 def differ_at(one: FrozenLog, other: FrozenLog) -> int:
-    """Where two logs have an entry of the same term at the same index, they must be the same up to there: 0, or the
-    index of one before which they are not."""
+    """Check the log matching property: logs with the same term at an index are identical up to that index.
+
+    Return an index that violates it, or 0.
+    """
     for index in range(min(log_end(one), log_end(other)), 0, -1):
         if log_term(one, index) == log_term(other, index):
             return 0 if _same_up_to(one, other, index) else index
@@ -116,7 +121,7 @@ def _up_to(log: FrozenLog, index: int) -> FrozenLog:
 
 
 def _agrees(says: str, group: Sequence[Local], to: str, term: int, index: int, held: int | None) -> None:
-    """If `to` still leads `term`, its log has the same entry there."""
+    """Check that the log of `to` has the same entry at `index`, if `to` still leads `term`."""
     for other in group:
         if other.name == to and other.core.role == LEADER and other.core.term == term:
             theirs = log_term(other.core.log, index)

@@ -16,29 +16,32 @@ SLOW = "slow"
 
 @dataclass(frozen=True)
 class Scope:
-    """Bounds. What they do not name is unbounded: each message may be lost, or arrive any number of times, in any order
-    and at any moment; each timer may run out at any moment; the disk answers whenever it likes."""
+    """The bounds of a search.
 
-    #: Nobody stands for a newer term than this.
+    Everything else is unbounded. Each message may be lost, or arrive any number of times, in any order and at any time.
+    Any timer may expire, and any write may complete, at any time.
+    """
+
+    #: No member campaigns for a higher term than this.
     terms: int = 2
-    #: Nobody proposes when the log is this long. A leader's first entry comes on top.
+    #: No member proposes once the log is this long. A new leader still appends its first entry.
     entries: int = 1
-    #: All members' together.
+    #: The total over all members.
     crashes: int = 0
-    #: Of one leader: the first comes with the election, each heartbeat and read begins another. When there were so
-    #: many, it sends no more heartbeats, and questions for a read to it are lost.
+    #: The rounds of one leader. The election starts the first, and each heartbeat or read starts another. At the limit,
+    #: the leader sends no more heartbeats, and read requests to it are lost.
     rounds: int = 1
     reads: int = 0
-    #: REAL: asked and answered like anything else. FREE: whoever asks may be told yes at any moment, whatever the
-    #: others think. That allows more than can happen, and costs less: a pre-vote changes nothing at the voter. INSTANT:
-    #: likewise, and within the very iteration it was asked for, so nobody stays a pre-candidate.
+    #: REAL: pre-votes are ordinary messages. FREE: a pre-candidate may win at any time, regardless of the other
+    #: members. That allows more behaviours than reality, and is cheaper, because a pre-vote does not change the voter.
+    #: INSTANT: like FREE, but within the same iteration, so no member remains a pre-candidate.
     pre_votes: str = FREE
-    #: SLOW: the disk answers whenever it likes, and a crash loses any of what was asked of it since, from the end.
-    #: INSTANT: it answers within the iteration, or the process crashes and that iteration's writes are lost.
+    #: SLOW: writes complete at any time, and a crash loses any suffix of the pending writes. INSTANT: writes complete
+    #: within the iteration, or the process crashes and loses that iteration's writes.
     disk_answers: str = SLOW
-    #: May a voter also refuse because it hears a leader? It is as if the request were lost, so this finds little.
+    #: Whether a voter may refuse because it has a live leader. That is like a lost request, so it finds few bugs.
     stickiness: bool = False
-    #: One batch in each append, so that more can come between two.
+    #: One batch in each append, so that more events can occur between two batches.
     small_appends: bool = False
     #: Proposals come from followers, which may then commit them before the leader does.
     forwarded: bool = False
@@ -46,23 +49,24 @@ class Scope:
     changes: tuple[str, ...] = ()
     #: Two messages may also arrive within one iteration.
     joined: bool = False
-    #: Do messages of an older term than their receiver has on disk still arrive? If not, many fewer states remain, of
-    #: which none is impossible: such messages are then always lost.
+    #: Whether messages still arrive if their term is older than the term on the recipient's disk. If not, they are
+    #: always lost. That leaves far fewer states, all of which are still reachable.
     old_messages: bool = True
-    #: For comparison: answers that can do nothing any more are kept all the same.
+    #: Keep responses that can no longer have any effect. A test compares this with the default, which drops them.
     dead_letters: bool = False
-    #: Is only the harm looked for (two leaders in a term, entries lost, stale reads), and not the broken promises that
-    #: lead to it (a vote told before it is durable)? Traces then take longer, and are about what users would see.
+    #: Check only for user-visible harm (two leaders in a term, lost entries, stale reads), and not for the broken
+    #: invariants that cause it, such as a vote sent before it is durable. The traces are then longer.
     harm_only: bool = False
-    #: What is on the disks at first; fresh ones if not given.
+    #: The initial disks. They are empty by default.
     disks: tuple[FrozenDisk, ...] = (FrozenDisk((0, ""), (), 0),) * len(NAMES)
-    #: What happens first, so that the search begins deeper: "a stands", "a beats", "a proposes", "a syncs" (all that
-    #: waits is on disk), "a > b" (b hears all that a has said to it since it last did), "a serves b" (a takes a
-    #: proposal of b), "a crashes" (and loses its unsynced writes), "a starts demote c" (a membership change).
+    #: Steps to run before the search, so that it starts deeper: "a stands" (campaigns), "a beats" (sends heartbeats),
+    #: "a proposes", "a syncs" (all pending writes become durable), "a > b" (b receives all new messages from a), "a
+    #: serves b" (a accepts a proposal from b), "a crashes" (and loses its unsynced writes), "a starts demote c" (a
+    #: membership change).
     opening: tuple[str, ...] = ()
 
     def settings(self) -> RaftSettings:
-        """Disks never count as stalled: that only makes leaders step down, which they may at any time."""
+        """Return the Raft settings. Disks never count as stalled, because a leader may step down at any time anyway."""
         small = 1 if self.small_appends else 1 << 20
         return RaftSettings(disk_stall_timeout=float("inf"), max_append_bytes=small, commit_pause=0.0, append_pause=0.0)
 

@@ -1,24 +1,24 @@
-"""Breadth first through every state a small group of real cores can reach, each state once.
+"""A breadth-first search through every state that a small group of real cores can reach.
 
-**A state** is the three members (`frozen.Local`: core and disk), all that was ever said, and a little history
-(`rules.History`). Everything in it is numbered, so a state is five small numbers; that is why a search in plain Python
-can visit tens of thousands a second although every step is made by the real core: what a member makes of an input is
-worked out once (`iteration`) and then looked up.
+**A state** consists of the three members (`frozen.Local`: core and disk), all messages ever sent, and a little history
+(`rules.History`). Each part is interned as a number, so a state is five small numbers. The real core's response to an
+input is computed once (`iteration`) and then cached. That lets plain Python visit tens of thousands of states per
+second.
 
-**The network** is the set of all messages ever sent. Each may arrive at any moment, in any order, again and again, or
-never: so loss, reordering and any number of repetitions need no steps of their own, and nothing said is ever forgotten.
+**The network** is the set of all messages ever sent. Each may arrive at any time, in any order, repeatedly, or never.
+Loss, reordering and duplication therefore need no steps of their own, and no message is ever forgotten.
 
-**Fewer states, the same findings:**
+**These reductions save states without hiding violations:**
 
-- *Answers that cost nothing.* When a member would answer a message without changing itself in the least, the answer is
-  added to the network at once. Whatever could be done without it can be done with it.
-- *Dead letters.* An answer of an older term than its receiver's disk knows is dropped, if indeed it does nothing to it
-  now. A test compares with a search that drops nothing: the same groups of members are reached.
-- *Names.* States that differ only in who is called what are one (`frozen.rename`), as the core does not care about
-  names; a test holds that. Membership entries contain names, so scopes with `changes` keep all states apart.
+- *Free responses.* If a member would answer a message without changing its own state, the response is added to the
+  network immediately. Every behaviour that was possible without it remains possible.
+- *Dead letters.* A response from an older term than the one on its recipient's disk is dropped, if it has no effect on
+  the recipient now. A test checks that a search that drops nothing reaches the same groups of members.
+- *Symmetry.* States that differ only in the members' names are merged (`frozen.rename`). A test checks that the core
+  does not depend on names. Membership entries contain names, so scopes with `changes` merge no states.
 - *Iterations are atomic* (`iteration`), and a crashed member restarts immediately: downtime only delays messages.
 
-Breadth first, so the first violation found has the shortest trace, up to those free answers.
+Because the search is breadth-first, the first violation has the shortest trace, not counting free responses.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from simulated.exhaustive.trace import Trace
 PLACES = range(len(NAMES))
 ORDERS = list(permutations(PLACES))
 _PLACE = {name: place for place, name in enumerate(NAMES)}
-#: A state is one number: three members, the network and the history, so many bits each.
+#: A state is one integer. The three members, the network and the history each take this many bits.
 _BITS = 32
 _MASK = (1 << _BITS) - 1
 
@@ -60,32 +60,32 @@ class Effect(NamedTuple):
     local: int
     #: The messages sent, as bits.
     sends: int
-    #: If it says anything that others could contradict.
+    #: Set only if the iteration must be checked against the other members.
     iteration: Iteration | None
     crash: bool
 
 
 @dataclass
 class Member:
-    """What is known so far of what can happen to a member."""
+    """One state of a member, with the cached effects of the inputs tried on it so far."""
 
     local: Local
     place: int
-    #: By the number of reads asked before.
+    #: By the number of reads started so far.
     moves: dict[int, list[Effect]] = field(default_factory=dict)
     #: By two messages that arrive within one iteration.
     pairs: dict[tuple[int, int], list[Effect]] = field(default_factory=dict)
-    #: Messages tried; of these, those that change it, and those it only answers.
+    #: Bit sets of the messages that were tried, those that change the member, and those that it only answers.
     tried: int = 0
     moved_by: int = 0
     answers: int = 0
     effects: dict[int, list[Effect]] = field(default_factory=dict)
-    #: The same member under other names, by the number of the order; -1: not yet known.
+    #: The renamed member for each permutation in `ORDERS`, or -1 if it is not computed yet.
     images: list[int] = field(default_factory=lambda: [-1] * len(ORDERS))
 
 
 class FoundViolation(Exception):
-    """Raised where it is found, with the steps that lead there from the state being looked at."""
+    """Carries a violation, and the steps that lead to it from the state that is being expanded."""
 
     def __init__(self, steps: list[Step], violation: Violation) -> None:
         super().__init__(str(violation))
@@ -102,7 +102,7 @@ class Outcome:
     transitions: int = 0
     #: Steps to the farthest state.
     depth: int = 0
-    #: States known and not looked at, when it ended early.
+    #: The states that were found but not expanded, if the search ended early.
     frontier: int = 0
     seconds: float = 0.0
     #: Distinct members, iterations worked out by the real core, messages, and networks.
@@ -110,7 +110,7 @@ class Outcome:
     iterations: int = 0
     messages: int = 0
     networks: int = 0
-    #: The steps to a violation, from the beginning, in the names of that trace; and what is wrong.
+    #: The steps from the initial state to a violation, with the initial names, and the violation's message.
     steps: list[Step] = field(default_factory=list)
     violation: str = ""
 
@@ -145,16 +145,16 @@ class Search:
         self._message_of: dict[tuple[str, str, FrozenMessage], int] = {}
         self._message_images: list[list[int]] = []
         self._inbox = [0 for _ in PLACES]
-        #: Words of a leader: by (sender's place, term).
+        #: The appends and heartbeats sent, as bits, by (sender's place, term).
         self._words: dict[tuple[int, int], int] = {}
         self._networks: list[int] = []
         self._network_of: dict[int, int] = {}
         self._network_images: list[dict[int, int]] = [{} for _ in ORDERS]
         self._histories: list[History] = []
         self._history_of: dict[History, int] = {}
-        #: Of three members: the orders that bring them into canonical order, and that.
+        #: For each group of three members: the permutations that make it canonical, and its canonical form.
         self._canonical: dict[tuple[int, ...], tuple[list[int], tuple[int, ...]]] = {}
-        #: By (place, term): how many messages were looked at, and which of them are dead there.
+        #: By (place, term): the number of messages examined so far, and the dead letters among them.
         self._dead: dict[tuple[int, int], tuple[int, int]] = {}
         self._names = [swap_names(order) for order in ORDERS]
         self._inverse = [ORDERS.index(tuple(order.index(place) for place in PLACES)) for order in ORDERS]
@@ -169,7 +169,7 @@ class Search:
         max_seconds: float = float("inf"),
         progress: Callable[[Outcome], None] | None = None,
     ) -> Outcome:
-        """Until everything was visited, something is wrong, or a limit is reached."""
+        """Search until all states are visited, an invariant is violated, or a limit is reached."""
         outcome, began = Outcome(self.scope), time.process_time()
         first, _ = self._first()
         seen = self._seen = {first: first}
@@ -218,7 +218,7 @@ class Search:
         )
 
     def _first(self) -> tuple[int, int]:
-        """The state to begin with, and the order that makes it canonical."""
+        """Return the initial state, and the permutation that makes it canonical."""
         trace = Trace(self.scope)
         sent = 0
         for said in trace.said:
@@ -232,7 +232,7 @@ class Search:
         while seen[line[-1]] != line[-1]:
             line.append(seen[line[-1]])
         line.reverse()
-        # What those who have these names in a state were called at first.
+        # Maps the names in the current state to the names in the initial state.
         names = self._names[self._inverse[self._first()[1]]]
         steps: list[Step] = []
         for before, after in pairwise(line):
@@ -247,7 +247,7 @@ class Search:
             successor, order = self._apply(state, place, effect)
             if successor == target:
                 return (place, effect.given), order
-        raise AssertionError("no step leads there, though one did")
+        raise AssertionError("no step reproduces a transition of the search")
 
     # ----------------------------------------------------------------------------------------------------------------
     # Steps.
@@ -284,7 +284,7 @@ class Search:
             yield from member.effects[bit]
 
     def _apply(self, state: int, place: int, effect: Effect) -> tuple[int, int]:
-        """The state that follows, in canonical order, and which order that was."""
+        """Return the next state in canonical form, and the permutation that made it canonical."""
         *group, network, history = _unpack(state)
         group[place] = effect.local
         before = self._networks[network]
@@ -321,7 +321,7 @@ class Search:
             require(other == place or not said, f"{NAMES[other]} led term {term}, now {NAMES[place]} does")
 
     def _answered(self, group: list[int], before: int, sent: int, history: int, step: Step) -> int:
-        """All that was sent, and every answer to it that changes nobody."""
+        """Return the messages in `sent`, plus all free responses to them."""
         fresh = sent & ~before
         dirty = [place for place in PLACES if place == step[0] or fresh & self._inbox[place]]
         while dirty:
@@ -346,7 +346,7 @@ class Search:
         return sent
 
     # ----------------------------------------------------------------------------------------------------------------
-    # What the real core makes of an input, each once.
+    # The real core's response to each input, computed once.
 
     def _iterate(self, number: int, given: Input) -> Effect:
         member = self._members[number]
@@ -362,7 +362,7 @@ class Search:
         return Effect(given, self._member(iteration.local), sends, iteration if iteration.claims else None, crash)
 
     def _effects(self, number: int, given: Input) -> list[Effect]:
-        """What comes of it, and if it makes the disk work, what comes of it when that is not done."""
+        """Return the effect of an input. If it writes to disk, also return the effect of a crash before that write."""
         member = self._members[number]
         effect = self._iterate(number, given)
         found = [effect]
@@ -401,7 +401,7 @@ class Search:
             member.tried |= bit
 
     def _try_pairs(self, member: Member, pending: int) -> Iterator[Effect]:
-        """Two messages within one iteration, where the first is not as good as lost."""
+        """Yield the effects of two messages in one iteration, skipping pairs whose first message has no effect."""
         bits = [1 << place for place in range(pending.bit_length()) if pending >> place & 1]
         for one in bits:
             for other in bits:
@@ -420,7 +420,7 @@ class Search:
         return found
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Numbers.
+    # Interning.
 
     def _member(self, local: Local) -> int:
         number = self._member_of.get(local)
@@ -457,7 +457,7 @@ class Search:
         return number
 
     def _dead_at(self, place: int, term: int) -> int:
-        """Messages that can do nothing any more to this member, whose disk knows `term`."""
+        """Return the messages that can no longer affect the member at `place`, whose disk has `term`."""
         known, bits = self._dead.get((place, term), (0, 0))
         if known < len(self._messages):
             for number in range(known, len(self._messages)):
@@ -472,7 +472,7 @@ class Search:
         return bits
 
     # ----------------------------------------------------------------------------------------------------------------
-    # Names.
+    # Symmetry reduction.
 
     def _canonical_state(self, group: list[int], sent: int, history: int) -> tuple[int, int]:
         for place in PLACES if not self.scope.dead_letters else ():
@@ -488,7 +488,7 @@ class Search:
         orders, members = found
         best, chosen = -1, 0
         for order in orders:
-            # The first order changes nothing.
+            # The first permutation is the identity.
             image = network if order == 0 else self._network_images[order].get(network)
             if image is None:
                 image = self._network_images[order][network] = self._image_of_network(sent, order)
@@ -530,8 +530,10 @@ class Search:
 
 
 def _dies_with_its_term(message: FrozenMessage) -> bool:
-    """Is it of no use to anybody in a newer term? Not so questions, whose answer tells of that term, or a refused vote,
-    which ends even a later campaign."""
+    """Return whether the message is useless to a recipient in a newer term.
+
+    Requests are not, because their responses reveal that term. Nor is a refused vote, which can end a later campaign.
+    """
     if message[0] is VoteResponse:
         return bool(message[2])
     return message[0] in (AppendResponse, HeartbeatResponse, LeaderPersisted, ReadResponse)
@@ -539,7 +541,7 @@ def _dies_with_its_term(message: FrozenMessage) -> bool:
 
 @contextmanager
 def _after(step: Step) -> Iterator[None]:
-    """What is found in here comes after `step`."""
+    """Prepend `step` to the steps of any violation that is found in this context."""
     try:
         yield
     except FoundViolation as found:

@@ -70,7 +70,7 @@ def test_a_mutant_is_caught(mutant: Mutant, harm_only: bool, capsys: pytest.Capt
 
 
 def _violation_in_replay(scope: Scope, outcome: Outcome) -> str:
-    """What the same steps, as far as they can be made, show without the mutant."""
+    """Replay the steps without the mutant, as far as they are possible, and return the violation or ""."""
     trace = Trace(scope)
     try:
         return trace.replay(outcome.steps)
@@ -95,12 +95,12 @@ def test_dropping_dead_letters_loses_no_group() -> None:
     dropped_groups, kept_groups = _groups(scope), _groups(kept)
     assert len(kept_groups) > 100, "too few to prove anything"
     assert dropped_groups == kept_groups, (
-        f"{len(dropped_groups)} groups of members, {len(kept_groups)} when all is kept"
+        f"{len(dropped_groups)} groups of members, but {len(kept_groups)} with dead letters"
     )
 
 
 def _groups(scope: Scope) -> set[int]:
-    """Every group of three members that is reached, whoever they are."""
+    """Return a hash of every reachable group of three members, regardless of their names."""
     search = Search(scope)
     assert search.run().complete
     names = [swap_names(order) for order in ORDERS]

@@ -58,7 +58,7 @@ SentMessage = tuple[str, str, FrozenMessage]
 
 
 def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, Local, Input, Iteration]]:
-    """Three living cores take in whatever chance brings: (who, what it was before, the input, what came of it)."""
+    """Feed random inputs to three live cores. Yield (process, its previous state, the input, the result)."""
     rng, reads, said = random.Random(seed), 0, set[SentMessage]()
     group = [
         Process(start(name, disk, scope.settings()), disk, scope) for name, disk in zip(NAMES, scope.disks, strict=True)
@@ -79,7 +79,7 @@ def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, L
         given = rng.choice(choices)
         iteration = process.iteration(given)
         reads += given[0] == "read"
-        # What was said long ago would only keep everybody from getting anywhere.
+        # Drop the messages of old terms, which would keep the walk from making progress.
         newest = max((message[1] for _, _, message in said), default=0)
         said = {one for one in said if one[2][1] >= newest - 1}
         said |= {(local.name, to, message) for to, message in iteration.sends}
@@ -89,11 +89,11 @@ def walk(scope: Scope, seed: int, steps: int = 250) -> Iterator[tuple[Process, L
 @pytest.mark.parametrize("seed", slow_after(len(WALK_SEEDS), [*WALK_SEEDS, 1, 2, 3, 4, 6, 7]))
 @pytest.mark.parametrize("scope", SCOPES, ids=Scope.describe)
 def test_a_thawed_member_behaves_like_the_live_one(scope: Scope, seed: int) -> None:
-    """The living core has never been copied; the other is built from nothing but the tuple."""
+    """The live core was never copied, and the thawed one is built only from the tuple."""
     for _, local, given, iteration in walk(scope, seed):
         assert freeze(thaw(local, scope.settings()), local.disk) == local, f"changed by freezing and thawing: {local}"
         assert Process.thawed(local, scope).iteration(given) == iteration, (
-            f"the copy of {local} does otherwise at {given}"
+            f"the thawed copy of {local} behaves differently on {given}"
         )
 
 
@@ -103,9 +103,9 @@ def test_renaming_members_does_not_change_their_behaviour(scope: Scope) -> None:
         for order in permutations(range(len(NAMES))):
             names = swap_names(order)
             again = Process.thawed(rename(local, names), scope).iteration(rename(given, names))
-            assert again.local == rename(iteration.local, names), f"{local} called {names} becomes another at {given}"
+            assert again.local == rename(iteration.local, names), f"{local} renamed by {names} differs after {given}"
             assert again.sends == rename(frozenset(iteration.sends), names), (
-                f"{local} called {names} says otherwise at {given}"
+                f"{local} renamed by {names} sends other messages on {given}"
             )
 
 
@@ -127,12 +127,12 @@ def test_the_walks_cover_every_role_and_input() -> None:
     wanted |= {
         f"as {role}: {kind}" for role in ("leader", "follower", "candidate") for kind in ("deliver", "crash", "sync")
     }
-    assert wanted <= met, f"never met: {sorted(wanted - met)}"
+    assert wanted <= met, f"never reached: {sorted(wanted - met)}"
 
 
 @pytest.mark.parametrize("seed", slow_after(2, range(12)))
 def test_the_time_abstraction_covers_cores_with_real_timers(seed: int) -> None:
-    """Cores with a real clock and real timers: what each does is among what the search lets it do."""
+    """Every step of a core with real timestamps and timers must be one that the search allows."""
     scope = Scope(terms=9, entries=9, crashes=0, rounds=99, reads=0, pre_votes=REAL, stickiness=True)
     rng, now, said = random.Random(seed), NOW, list[tuple[str, Send]]()
     disk = FrozenDisk((0, ""), (), 0)
@@ -158,22 +158,22 @@ def test_the_time_abstraction_covers_cores_with_real_timers(seed: int) -> None:
             allowed = [("sync", 1)]
         else:
             if core.leading is not None:
-                core.leading.woke_at = float("-inf")  # who slept for long hands over, which this search does not know
+                core.leading.woke_at = float("-inf")  # a leader hands over after a long pause, which is not modelled
             core.tick(now)
         sent = _take(core, said)
         after = freeze(core, process.disk)
         ways = {given: Process.thawed(before, scope).iteration(given) for given in allowed}
         made = [given for given, iteration in ways.items() if (iteration.local, iteration.sends) == (after, sent)]
         assert made or (after, sent) == (before, set()), (
-            f"{before} at {now} became {after}, said {sent}; not one of {ways}"
+            f"{before} at {now} became {after} and sent {sent}, which is not one of {ways}"
         )
         met |= {str(given[:2]) for given in made[:1]} | {core.role}
     wanted = {LEADER, "('beat',)", "('timeout',)", "('sync', 1)"}
-    assert wanted <= met, f"never met: {wanted - met}"
+    assert wanted <= met, f"never reached: {wanted - met}"
 
 
 def _take(core: Core, said: list[tuple[str, Send]]) -> set[FrozenSend]:
-    """Perform what it asks for; what it sent."""
+    """Perform the core's commands, and return the messages that it sent."""
     sent = set()
     while commands := core.take():
         for command in commands:

@@ -24,10 +24,10 @@ SentMessage = tuple[str, str, FrozenMessage]
 
 @dataclass
 class Line:
-    """One step as it was told."""
+    """One step of a trace, with its description."""
 
     step: Step
-    #: An answer that changed nobody: told only if somebody heard it.
+    #: Whether this is a free response (see `search`). The trace shows it only if a member receives it.
     free: bool
     sent: set[SentMessage]
     text: str
@@ -35,11 +35,11 @@ class Line:
 
 @dataclass
 class Trace:
-    """Three living cores, and what was said and done so far."""
+    """Three live cores, and the messages and steps so far."""
 
     scope: Scope
     group: list[Process] = field(default_factory=list)
-    #: Each message ever sent, and the line in which it was first.
+    #: Each message ever sent, and the index of the line that first sent it.
     said: dict[SentMessage, int] = field(default_factory=dict)
     history: History = field(default_factory=History)
     lines: list[Line] = field(default_factory=list)
@@ -53,7 +53,7 @@ class Trace:
             assert not self.violation, f"in the opening: {self.violation}"
 
     def _open(self, words: str) -> None:
-        """One sentence of the scope's opening."""
+        """Run one step of the scope's opening."""
         name, what, *more = words.split()
         if what == ">":
             (to,) = more
@@ -82,17 +82,17 @@ class Trace:
                 self._step((place, ("pre-vote",)), free=False)
 
     def replay(self, steps: Sequence[Step]) -> str:
-        """What is wrong in the end, or "". A step that cannot be made raises."""
+        """Run the steps, and return the violation at their end, or "". Raise AssertionError if a step is impossible."""
         for step in steps:
             if self.violation:
-                raise AssertionError(f"goes on after: {self.violation}")
+                raise AssertionError(f"the steps continue after a violation: {self.violation}")
             self._step(step, free=False)
             if not self.violation:
                 self._answer()
         return self.violation
 
     def text(self) -> str:
-        """All that mattered, numbered."""
+        """Return the relevant steps as numbered lines, followed by the violation."""
         kept = [self.lines[number] for number in sorted(self._mattered())]
         numbered = [f"{number:3}. {line.text}" for number, line in enumerate(kept, start=1)]
         return "\n".join([*numbered, f"     {self.violation or 'nothing is wrong'}"])
@@ -133,7 +133,7 @@ class Trace:
             require(sender == name or not leads, f"{sender} led term {term}, now {name} does")
 
     def _answer(self) -> None:
-        """Every answer that changes nobody is given; see `simulated.exhaustive.search`."""
+        """Send all free responses, which change no member. See `simulated.exhaustive.search`."""
         again = True
         while again and not self.violation:
             again = False
@@ -151,7 +151,7 @@ class Trace:
                         again = True
 
     def _mattered(self) -> set[int]:
-        """The lines that are steps of their own, and those whose words such a line hears."""
+        """Return the indexes of the lines that are real steps, and of those that sent the messages these receive."""
         wanted: set[int] = set()
         for number in range(len(self.lines) - 1, -1, -1):
             line = self.lines[number]

@@ -14,7 +14,7 @@ TTL = coord.Options().session_ttl
 
 
 class MachineHarness:
-    """One machine, and a clock that the test moves: what every member of a group would do."""
+    """One state machine, and a clock that the test advances. It stands for every member of a group."""
 
     def __init__(self) -> None:
         self.machine = Machine()
@@ -47,7 +47,7 @@ class MachineHarness:
         return request
 
     def token(self, session: int, request: int) -> int:
-        """0: it does not hold."""
+        """Return the request's fencing token, or 0 if it does not hold the lock."""
         hold = self.machine.locks.hold(session, request)
         return 0 if hold is None else hold.token
 
@@ -86,7 +86,7 @@ def followers(group: Group) -> list[coord.Node]:
 
 
 def settle(group: Group) -> None:
-    """Every session is open and has been renewed."""
+    """Wait until every session is open and has been renewed."""
     group.wait_until(lambda: all(group[name].session.state == "VALID" for name in group.names), what="sessions")
     group.run(2.0)
 

@@ -1,6 +1,6 @@
 """Bugs in etcd's leases, locks and elections that coord must not have.
 
-Each test is named after the bug. The numbers are etcd's issue numbers.
+Each test is named after the bug, and checks that coord behaves differently. The numbers are etcd's issue numbers.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from simulated.other_systems.harness import SECOND, TTL, MachineHarness, acquire
 
 
 def test_jepsen_3_4_3_a_lock_that_is_lost_lets_its_old_holder_write(group: Group) -> None:
-    """Locks did not exclude, and nothing else did. Here the group itself refuses the write of a holder that is one no
-    more, and so does every resource that compares tokens."""
+    """etcd's locks did not ensure mutual exclusion.
+
+    In coord, the group rejects a former holder's write, and so does every resource that compares fencing tokens.
+    """
     paused, other = followers(group)
     hold = must(paused.lock("x", fenced=True).acquire())
     guard = coord.FenceGuard()
@@ -29,7 +31,7 @@ def test_jepsen_3_4_3_a_lock_that_is_lost_lets_its_old_holder_write(group: Group
     assert newer.token > stale
     assert not guard.accept("x", stale)
     group.resume(paused)
-    # As if it had checked just before it was stopped, and goes on now.
+    # As if the holder had checked its lock just before the pause, and continues now.
     transaction = paused.config.transaction()
     transaction._compares.append(compare)
     transaction.put("protected", "by the old holder")
@@ -38,7 +40,7 @@ def test_jepsen_3_4_3_a_lock_that_is_lost_lets_its_old_holder_write(group: Group
     assert "protected" not in other.config
 
 
-def test_11456_a_lock_is_granted_to_one_whose_lease_died_in_the_queue(harness: MachineHarness) -> None:
+def test_11456_a_lock_is_granted_to_a_waiter_whose_lease_has_expired(harness: MachineHarness) -> None:
     held = harness.acquire(1)
     waiting = harness.acquire(2)
     harness.expire(2)
@@ -75,14 +77,14 @@ def test_22082_a_late_unlock_releases_the_newer_hold_of_the_same_session(harness
     second = harness.acquire(1)
     token = harness.token(1, second)
     harness.apply(late)
-    assert harness.token(1, second) == token, "a repeated release is answered from memory"
+    assert harness.token(1, second) == token, "a repeated release must not end the newer hold"
     assert harness.release(1, first, token) == (replies.NOT_HELD,), "another request's token"
     assert harness.release(1, second, old) == (replies.NOT_HELD,), "another hold's token"
     assert harness.token(1, second) == token
 
 
 def test_22123_a_release_without_an_answer_is_forgotten(group: Group) -> None:
-    """What was not acknowledged continues in the background until it is."""
+    """In coord, an unacknowledged release continues in the background until it is acknowledged."""
     victim, other = followers(group)
     lock = victim.lock("x")
     must(lock.acquire())
@@ -93,7 +95,7 @@ def test_22123_a_release_without_an_answer_is_forgotten(group: Group) -> None:
         lock.release()
     started_at = group.now
     must(other.lock("x").acquire(timeout=30))
-    assert group.now - started_at < TTL, "it was released, not waited out"
+    assert group.now - started_at < TTL, "the lock was freed only by the session's expiry"
 
 
 def test_21128_a_request_that_fails_stays_in_the_queue(group: Group) -> None:
@@ -109,7 +111,7 @@ def test_21128_a_request_that_fails_stays_in_the_queue(group: Group) -> None:
     assert other.lock("x").describe().holders == ()
 
 
-def test_6127_nobody_tells_the_holder_that_its_lock_is_lost(group: Group) -> None:
+def test_6127_the_holder_is_not_notified_that_its_lock_is_lost(group: Group) -> None:
     victim = followers(group)[0]
     hold = must(victim.lock("x").acquire())
     received: list[str] = []
@@ -121,7 +123,7 @@ def test_6127_nobody_tells_the_holder_that_its_lock_is_lost(group: Group) -> Non
 
 
 def test_15247_a_leader_that_was_deposed_ends_sessions(harness: MachineHarness) -> None:
-    """Its proposal may be committed by its successor: then it says which term it is of, and does nothing."""
+    """The next leader may commit the old leader's expiry command. The command carries its term, so it has no effect."""
     harness.acquire(1)
     harness.term = 7
     harness.apply(commands.expire_session(1, 6))
@@ -130,8 +132,8 @@ def test_15247_a_leader_that_was_deposed_ends_sessions(harness: MachineHarness) 
     assert not harness.machine.has_session(1)
 
 
-def test_12528_a_leader_that_stood_still_takes_that_for_silence_of_others(group: Group) -> None:
-    """The time for which it stood still counts for nobody."""
+def test_12528_a_paused_leader_expires_sessions_when_it_resumes(group: Group) -> None:
+    """In coord, the duration of the leader's pause does not count against any session."""
     leader = group.leader()
     ids = {node.name: node.session.id for node in followers(group)}
     group.pause(leader)
@@ -142,12 +144,12 @@ def test_12528_a_leader_that_stood_still_takes_that_for_silence_of_others(group:
 
 
 def test_15247_a_leader_that_was_deposed_acknowledges_renewals() -> None:
-    """Without a quorum that followed it since, it acknowledges nothing; so nothing it told outlives its successor."""
+    """In coord, a quorum must confirm the leader after each renewal arrives, so a deposed leader extends no lease."""
     with Group(virtual=True, members=5, seed=5) as group:
         settle(group)
         leader, follower = group.leader(), followers(group)[0]
         group.partition([leader, follower])
-        # Both still believe in each other: renewals arrive, but no majority confirms them.
+        # The follower still follows the old leader. Its renewals arrive, but no majority confirms them.
         confirmed = follower._caller.running_loop().engine.lease.confirmed_at
         group.run(3.0)
         assert follower._caller.running_loop().engine.lease.confirmed_at - confirmed <= 1.0
@@ -156,7 +158,7 @@ def test_15247_a_leader_that_was_deposed_acknowledges_renewals() -> None:
 
 
 def test_pr_20616_a_renewal_is_acknowledged_though_the_lease_is_revoked(group: Group) -> None:
-    """From the proposal of an end to its being applied a renewal is neither acknowledged nor refused."""
+    """In coord, a renewal is neither acknowledged nor refused while the session's expiry is in flight."""
     leader, victim = group.leader(), followers(group)[0]
     replica = leader._caller.running_loop().engine
     duties = replica.leader_tasks
@@ -182,7 +184,7 @@ def test_2660_leases_are_lost_while_there_is_no_leader(group: Group) -> None:
 
 
 def test_9888_keys_with_a_ttl_live_for_ever_when_elections_are_frequent(group: Group) -> None:
-    """Their time is the group's, which no election restarts."""
+    """In coord, TTLs run on the cluster time, which an election does not restart."""
     group.leader().config.put("k", 1, ttl=20.0)
     started_at = group.now
     while "k" in group.leader().config and group.now - started_at < 120:
@@ -192,12 +194,12 @@ def test_9888_keys_with_a_ttl_live_for_ever_when_elections_are_frequent(group: G
     assert 20.0 <= group.now - started_at < 60.0
 
 
-def test_lease_go_the_lease_counts_from_the_answer(group: Group) -> None:
-    """`recvKeepAlive` counts from the receipt, and so overlaps by as much as that was late."""
+def test_lease_go_the_lease_counts_from_the_arrival_of_the_response(group: Group) -> None:
+    """etcd's `recvKeepAlive` counts from the response's arrival, so the lease is too long by the response's delay."""
     victim = followers(group)[0]
     group.delay = 0.4
     group.run(20.0)
-    # What is acknowledged now was sent a round trip, and one with a quorum, ago.
+    # The newest acknowledged renewal was sent at least two round trips ago: one to the leader, and one to a quorum.
     assert victim.session.remaining() <= coord.Options().lease - 4 * 0.4
     assert victim.session.state == "VALID"
 
@@ -210,14 +212,14 @@ def test_17470_a_lease_is_kept_alive_for_code_that_hangs(group: Group) -> None:
     assert not hold.held()
 
 
-def test_tombstone_an_acquire_that_arrives_after_its_cancelling_is_granted(harness: MachineHarness) -> None:
+def test_tombstone_an_acquire_that_arrives_after_its_cancellation_is_granted(harness: MachineHarness) -> None:
     request = harness.next(1)
     harness.cancel(1, request)
     assert harness.apply(acquire(1, request)) == (replies.CANCELLED,)
     assert (harness.holders(), harness.waiting()) == ([], [])
 
 
-def test_cancelling_one_that_was_in_the_way_wakes_nobody(harness: MachineHarness) -> None:
+def test_cancelling_a_waiter_does_not_wake_the_requests_that_it_blocked(harness: MachineHarness) -> None:
     harness.open(3, "c")
     harness.acquire(1, shared=True)
     blocked = harness.acquire(2)
@@ -227,7 +229,7 @@ def test_cancelling_one_that_was_in_the_way_wakes_nobody(harness: MachineHarness
     assert harness.holders() == [1, 3]
 
 
-def test_18163_observe_names_the_wrong_leader_and_never_none(group: Group) -> None:
+def test_18163_observe_reports_the_wrong_leader_and_never_reports_a_vacancy(group: Group) -> None:
     victim, other = followers(group)
     elections = [victim.election("e"), other.election("e")]
     seen: list[str | None] = []
@@ -239,12 +241,12 @@ def test_18163_observe_names_the_wrong_leader_and_never_none(group: Group) -> No
         for election in elections:
             election.resign()
             group.run(1.0)
-    assert seen[0] is None, "first what is there"
-    assert seen[-1] is None, "at last nobody leads"
+    assert seen[0] is None, "the first event must be the initial state"
+    assert seen[-1] is None, "the last event must be the vacancy"
     assert {victim.name, other.name} <= set(seen)
 
 
-def test_campaign_a_candidate_whose_session_died_in_the_queue_takes_itself_for_the_leader(group: Group) -> None:
+def test_campaign_a_candidate_whose_session_expired_in_the_queue_becomes_the_leader(group: Group) -> None:
     victim, other = followers(group)
     first, second = other.election("e"), victim.election("e")
     first.volunteer()
@@ -257,7 +259,7 @@ def test_campaign_a_candidate_whose_session_died_in_the_queue_takes_itself_for_t
     group.run(1.0)
     assert not second.is_leader
     leader = group.leader().election("e").leader()
-    assert leader is None, "its place in the queue ended with its session"
+    assert leader is None, "the candidate's place in the queue must end with its session"
     group.heal()
     group.wait_until(lambda: second.is_leader, 30, "the candidate to stand again")
 

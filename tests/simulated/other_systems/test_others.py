@@ -1,4 +1,7 @@
-"""Bugs of Consul, Kubernetes, Hazelcast and PySyncObj that coord must not have. Tests are named after the bugs."""
+"""Bugs of Consul, Kubernetes, Hazelcast and PySyncObj that coord must not have.
+
+Each test is named after the bug, and checks that coord behaves differently.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from simulated.other_systems.harness import SECOND, TTL, MachineHarness, followe
 
 
 @pytest.mark.parametrize("issue", [1843, 9788, 18271])
-def test_the_holder_does_not_notice_for_minutes(issue: int) -> None:
+def test_the_holder_does_not_notice_a_lost_lock_for_minutes(issue: int) -> None:
     with Group(virtual=True, seed=issue) as group:
         settle(group)
         victim = followers(group)[0]
@@ -27,7 +30,7 @@ def test_the_holder_does_not_notice_for_minutes(issue: int) -> None:
         assert group.now - started_at <= TTL
 
 
-def test_4902_the_handle_says_it_holds_after_the_loss(group: Group) -> None:
+def test_4902_the_handle_still_counts_as_held_after_the_loss(group: Group) -> None:
     victim = followers(group)[0]
     lock = victim.lock("x", fenced=True)
     must(lock.acquire())
@@ -40,7 +43,7 @@ def test_4902_the_handle_says_it_holds_after_the_loss(group: Group) -> None:
 
 @pytest.mark.parametrize("issue", [912, 5437])
 def test_an_election_ends_all_sessions(issue: int) -> None:
-    """The first renewal that failed was taken for the end."""
+    """Consul treated the first failed renewal as the end of the session."""
     with Group(virtual=True, seed=issue) as group:
         settle(group)
         victim = followers(group)[0]
@@ -66,15 +69,15 @@ def test_4508_a_crash_costs_twice_the_ttl_and_the_delay_and_a_retry(group: Group
     assert group.now - started_at <= TTL + 5.0 + 2.0
 
 
-def test_a_clean_end_of_a_session_is_followed_by_the_delay(harness: MachineHarness) -> None:
+def test_a_clean_end_of_a_session_is_followed_by_the_lock_delay(harness: MachineHarness) -> None:
     harness.acquire(1, delay=60 * SECOND)
     waiting = harness.acquire(2)
     harness.apply(commands.close_session(1, harness.next(1), 0))
     assert harness.token(2, waiting) > 0
 
 
-def test_430_the_old_holder_is_locked_out_too(harness: MachineHarness) -> None:
-    """It may ask to reclaim what it lost; with another token, so that what it did before is told apart."""
+def test_430_the_lock_delay_also_blocks_the_old_holder(harness: MachineHarness) -> None:
+    """In coord, the old holder can reclaim the lock. It gets a new token, which distinguishes its earlier writes."""
     first = harness.acquire(1, delay=60 * SECOND)
     token = harness.token(1, first)
     waiting = harness.acquire(2)
@@ -84,7 +87,7 @@ def test_430_the_old_holder_is_locked_out_too(harness: MachineHarness) -> None:
     assert harness.token(2, waiting) == 0
 
 
-def test_the_delay_is_forgotten_by_the_next_leader(group: Group) -> None:
+def test_the_lock_delay_is_forgotten_by_the_next_leader(group: Group) -> None:
     victim, other = followers(group)
     must(victim.lock("x", lock_delay=30.0).acquire())
     group.kill(victim)
@@ -95,8 +98,8 @@ def test_the_delay_is_forgotten_by_the_next_leader(group: Group) -> None:
     assert 28.0 <= group.now - started_at <= 34.0
 
 
-def test_a_watch_goes_back(group: Group) -> None:
-    """An index could fall; here revisions rise, whichever member is asked."""
+def test_a_watch_index_decreases(group: Group) -> None:
+    """Consul's index could decrease. In coord, revisions increase, whichever member handles the write."""
     revisions = [group[name].config.put("k", name) for name in [*group.names, *group.names]]
     assert revisions == sorted(set(revisions))
 
@@ -105,7 +108,7 @@ def test_a_watch_goes_back(group: Group) -> None:
 # Kubernetes.
 
 
-def test_23731_nobody_is_told_that_it_leads_no_more(group: Group) -> None:
+def test_23731_a_leader_is_not_notified_that_it_lost_the_leadership(group: Group) -> None:
     victim = followers(group)[0]
     election = victim.election("e")
     received: list[str] = []
@@ -134,7 +137,7 @@ def test_on_stopped_leading_is_called_though_it_never_led(group: Group) -> None:
 
 
 @pytest.mark.parametrize("issue", [44887, 125761])
-def test_wall_clocks_that_jump_make_two_leaders(issue: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wall_clock_jumps_cause_two_leaders(issue: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with Group(virtual=True, seed=issue) as group:
         elections = {name: group[name].election("e") for name in group.names}
         for election in elections.values():
@@ -149,7 +152,7 @@ def test_wall_clocks_that_jump_make_two_leaders(issue: int, monkeypatch: pytest.
 
 
 def test_65090_a_request_hangs_without_a_timeout(group: Group) -> None:
-    """Its leader takes it and never answers."""
+    """The leader receives the request, but its response never arrives."""
     leader, victim = group.leader(), followers(group)[0]
     group.cut(leader, victim)
     started_at = group.now
@@ -189,7 +192,7 @@ def test_is_leader_ignores_time(group: Group) -> None:
     group.wait_until(lambda: election.is_leader, 10)
     group.pause(victim)
     group.run(TTL)
-    assert not election.is_leader, "nothing has run in it since, but the clock has"
+    assert not election.is_leader, "leadership must expire by the clock, even in a paused process"
 
 
 def test_fresh_candidates_wait_for_a_whole_lease(group: Group) -> None:
@@ -215,7 +218,7 @@ def test_jepsen_3_8_3_both_sides_of_a_partition_grant_the_lock(group: Group) -> 
     must(other.lock("x").acquire(timeout=5))
 
 
-def test_pr_17697_a_request_that_raises_leaves_something_behind(group: Group) -> None:
+def test_pr_17697_a_failed_acquire_leaves_a_request_behind(group: Group) -> None:
     victim = followers(group)[0]
     must(group.leader().lock("x", permits=3).acquire())
     before = len(victim._caller.running_loop().engine.requests)
@@ -226,7 +229,7 @@ def test_pr_17697_a_request_that_raises_leaves_something_behind(group: Group) ->
 
 
 def test_a_members_fast_clock_frees_everybodys_locks() -> None:
-    """PySyncObj puts the caller's wall clock into its commands. Here no member's clock is in anything."""
+    """PySyncObj puts the caller's wall clock into its commands. In coord, no command contains a member's clock."""
     harness = MachineHarness()
     harness.open(1, "a")
     harness.open(2, "b")
@@ -239,7 +242,7 @@ def test_a_members_fast_clock_frees_everybodys_locks() -> None:
     assert (harness.token(1, held), harness.token(2, waiting)) == (token, 0)
 
 
-def test_108_two_hold_a_lock_while_the_group_starts() -> None:
+def test_108_two_members_hold_a_lock_while_the_group_starts() -> None:
     with Group(virtual=True, seed=108) as group:
         locks = [group[name].lock("x") for name in group.names]
         holds = [lock.acquire(timeout=5) for lock in locks]
@@ -247,13 +250,13 @@ def test_108_two_hold_a_lock_while_the_group_starts() -> None:
 
 
 def test_is_acquired_reads_an_old_replica(group: Group) -> None:
-    """What a holder believes is not read from a copy, but counted from what a quorum has confirmed."""
+    """In coord, `held()` depends on the lease that a quorum has confirmed, not on the local copy of the state."""
     victim, other = followers(group)
     hold = must(victim.lock("x", fenced=True).acquire())
     group.partition([victim])
     must(other.lock("x", fenced=True).acquire(timeout=60))
     copy = victim._caller.running_loop().engine.machine.locks
-    assert copy.hold(hold._request.session, hold._request.id) is not None, "its copy still says so"
+    assert copy.hold(hold._request.session, hold._request.id) is not None, "the stale copy should have the hold"
     assert not hold.held()
 
 
@@ -266,7 +269,7 @@ def test_hazelcast_a_crash_holds_locks_for_five_minutes(group: Group) -> None:
     assert group.now - started_at <= TTL + 2.0
 
 
-def test_a_request_that_is_not_answered_is_repeated_and_done_twice(harness: MachineHarness) -> None:
+def test_an_unanswered_request_is_retried_and_applied_twice(harness: MachineHarness) -> None:
     request = harness.acquire(1)
     token = harness.token(1, request)
     assert harness.release(1, request, token)[0] == replies.OK

@@ -1,4 +1,7 @@
-"""Bugs in etcd's watches and client retries that coord must not have. Tests are named after the bugs."""
+"""Bugs in etcd's watches and client retries that coord must not have.
+
+Each test is named after the bug, and checks that coord behaves differently.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +21,10 @@ def machine_with(history: int) -> Machine:
 
 
 def test_18089_and_19179_a_delete_at_the_revision_of_a_compaction_is_lost() -> None:
-    """Whatever is above `compacted` is known, and what is not is refused: a watch that resumes anywhere either gets the
-    delete, or is told that it cannot."""
+    """In coord, a resumed watch either gets the delete or fails.
+
+    All changes after `compacted` are kept, and a request for earlier ones is refused.
+    """
     machine = machine_with(history=2)
     for sequence in range(1, 6):
         made = commands.put(1, sequence, 0, "k", b"v") if sequence % 2 else commands.delete(1, sequence, 0, "k")
@@ -46,10 +51,10 @@ def test_pr_15274_and_15515_a_watch_repeats_itself_or_goes_back_across_a_snapsho
         group.wait_converged(60)
         group.run(0.1)
         watch.close()
-        assert victim._caller.running_loop().engine.counters.snapshots_installed, "it was not taken past anything"
+        assert victim._caller.running_loop().engine.counters.snapshots_installed, "no snapshot was installed"
         for key in {key for key, _ in seen}:
             revisions = [revision for name, revision in seen if name == key]
-            assert revisions == sorted(set(revisions)), f"{key} went back, or came twice: {revisions}"
+            assert revisions == sorted(set(revisions)), f"the revisions of {key} decreased or repeated: {revisions}"
         newest = {key: entry.revision for key in victim.config if (entry := victim.config.entry(key)) is not None}
         assert {key: max(r for name, r in seen if name == key) for key in newest} == newest
 
@@ -66,7 +71,7 @@ def test_20262_a_watch_that_cannot_resume_says_where_it_could() -> None:
 
 
 def test_jetcd_0_8_2_a_write_without_an_answer_is_repeated_and_overwrites_a_newer_one(group: Group) -> None:
-    """Its caller is told that the outcome is not known; what goes on in the background happens once, in its place."""
+    """In coord, the caller gets `OutcomeUnknown`. The write is applied only once, even if it is retried."""
     victim = followers(group)[0]
     key = "k"
     victim.config[key] = "first"

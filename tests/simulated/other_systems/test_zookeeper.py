@@ -1,4 +1,7 @@
-"""Bugs of ZooKeeper, Curator and kazoo that coord must not have. Tests are named after the bugs."""
+"""Bugs of ZooKeeper, Curator and kazoo that coord must not have.
+
+Each test is named after the bug, and checks that coord behaves differently.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +22,15 @@ def test_a_client_learns_that_it_has_expired_only_when_it_is_connected_again(gro
     hold = must(victim.lock("x").acquire())
     group.partition([victim])
     group.run(TTL)
-    assert not hold.held(), "by the clock, without a word from anybody"
+    assert not hold.held(), "the hold must expire by the local clock, without any message"
     assert victim.session.state == "SUSPENDED"
 
 
-def test_zookeeper_4508_it_expires_itself_later_than_the_server_does(group: Group) -> None:
-    """At 4/3 of the timeout, counted from the last answer; here it is over before the group may end it."""
+def test_zookeeper_4508_the_client_expires_its_session_later_than_the_server_does(group: Group) -> None:
+    """ZooKeeper's client waits 4/3 of the timeout after the last response.
+
+    In coord, the lease ends before the session.
+    """
     victim, other = followers(group)
     hold = must(victim.lock("x", fenced=True).acquire())
     overlaps: list[float] = []
@@ -42,8 +48,8 @@ def test_zookeeper_4508_it_expires_itself_later_than_the_server_does(group: Grou
     assert not hold.held()
 
 
-def test_connection_loss_may_have_created_a_node_that_nobody_finds_again(harness: MachineHarness) -> None:
-    """A repeated request is answered as the first one was, and takes no second place."""
+def test_a_connection_loss_leaves_an_orphaned_lock_node(harness: MachineHarness) -> None:
+    """In coord, a repeated request gets the same reply as the first, and is not queued again."""
     request = harness.next(1)
     again = commands.acquire(1, request, 0, "x", False, 1, 0, True, 0, False, b"")
     granted = harness.apply(again)
@@ -98,7 +104,10 @@ def test_the_sequence_counter_has_32_bits_and_wraps(harness: MachineHarness) -> 
 
 @pytest.mark.parametrize("issue", [444, *slow(498, 504, 620, 652, 653, 696)])
 def test_curator_leader_latch_has_two_leaders(issue: int) -> None:
-    """Again and again, by callbacks that race over whose node is whose. Here who leads is one record in one state."""
+    """This bug kept recurring, because callbacks raced over who owns which node.
+
+    In coord, the leader is a single record in the replicated state.
+    """
     with Group(virtual=True, seed=issue) as group:
         elections = {name: group[name].election("e") for name in group.names}
         for election in elections.values():
@@ -124,7 +133,7 @@ def test_curator_leader_latch_has_two_leaders(issue: int) -> None:
         assert twice == []
 
 
-def test_ownership_is_not_cleared_unless_one_listens_to_the_connection(group: Group) -> None:
+def test_ownership_is_not_cleared_without_a_connection_listener(group: Group) -> None:
     victim = followers(group)[0]
     election, lock = victim.election("e"), victim.lock("x")
     election.volunteer()
@@ -161,11 +170,11 @@ def test_2_is_acquired_stays_true_after_the_session_is_gone(group: Group) -> Non
 
 
 def test_acquire_with_a_timeout_of_one_second_takes_longer(group: Group) -> None:
-    """It began to count anew at each wake-up: 3.40 s."""
+    """kazoo restarted the timeout at each wake-up, and took 3.40 s."""
     victim, other = followers(group)
     must(other.lock("x").acquire())
     for count in range(5):
-        # Others come and go in front of it.
+        # Other requests join and leave the queue ahead of the victim's.
         group.after(0.2 * count, lambda: other.lock("x", priority=5).acquire(timeout=0.1))
     started_at = group.now
     assert victim.lock("x").acquire(timeout=1) is None
@@ -186,7 +195,7 @@ def test_run_does_not_interrupt_its_function_on_loss(group: Group) -> None:
         return "done"
 
     assert election.run(work) == "done"
-    assert seen == [(False, True), (True, False)], "it is told, and elected again after the loss"
+    assert seen == [(False, True), (True, False)], "the function must see the loss, and run again"
 
 
 def test_282_acquire_hangs_after_the_connection_was_lost(group: Group) -> None:
@@ -210,7 +219,7 @@ def test_649_a_writer_and_a_reader_wait_for_each_other(harness: MachineHarness) 
     assert harness.token(1, late) > 0
 
 
-def test_pr_170_a_lock_is_taken_for_held_after_a_suspension_in_which_it_was_lost(group: Group) -> None:
+def test_pr_170_a_lock_that_was_lost_during_a_suspension_counts_as_held(group: Group) -> None:
     victim, other = followers(group)
     hold = must(victim.lock("x", fenced=True).acquire())
     group.partition([victim])
@@ -218,7 +227,7 @@ def test_pr_170_a_lock_is_taken_for_held_after_a_suspension_in_which_it_was_lost
     newer.release()
     group.heal()
     group.run(10.0)
-    assert (hold.held(), hold.lost.is_set()) == (False, True), "lost is lost, also when nobody has it now"
+    assert (hold.held(), hold.lost.is_set()) == (False, True), "a lost hold stays lost, even if the lock is free"
 
 
 def test_enter_ignores_that_acquire_failed(group: Group) -> None:
@@ -238,7 +247,7 @@ def test_python_etcd_181_a_waiter_whose_session_ends_waits_for_ever(group: Group
     group.after(5.0, hold.release)
     started_at = group.now
     must(victim.lock("x").acquire(timeout=60))
-    assert group.now - started_at < 8.0, "it stood in the queue again, in its next session"
+    assert group.now - started_at < 8.0, "the waiter must queue again in its next session"
 
 
 def _has_session(node: coord.Node, session: int) -> bool:

@@ -29,7 +29,7 @@ def acceptor(node):
 
 
 def holders(group, name="job"):
-    """The running members whose acceptor has a value for the decision. Sends nothing, so it repairs nothing."""
+    """Return the running members whose acceptor has the decision's value. This sends nothing, so it repairs nothing."""
     return [node.name for node in group.running if acceptor(node).cell("d" + name)[2]]
 
 

@@ -1,4 +1,4 @@
-"""Every order of events in a three-phase commit of three sites with two recoveries, by the product's rules.
+"""Searches every order of events in a three-phase commit with three sites and two recoveries, using coord's rules.
 
 Any message that was sent may arrive at any time or never, which covers every partition, pause and crash.
 """
@@ -18,7 +18,7 @@ from support.rewrite import Edit, rewritten
 
 SITES = (0, 1, 2)
 BALLOTS = (FIRST, synod.ballot_of(1, 1, 1), synod.ballot_of(2, 2, 1))
-#: In place of the coordinator's proposal, once it has aborted. Sites may accept it, which only adds states.
+#: Replaces the coordinator's proposal once it has aborted. Sites may accept it, which only adds states.
 GIVEN_UP = b"given up"
 
 
@@ -124,8 +124,10 @@ def test_a_crash_that_loses_durable_state_mixes_outcomes(left):
 
 @pytest.mark.parametrize(("sides", "breaks"), [([SITES], False), ([(0,), (1, 2)], True)], ids=["together", "cut"])
 def test_the_textbook_protocol_breaks_in_a_partition(sides, breaks):
-    """All have voted yes, and the coordinator dies while it sends its precommits. The sites that reach each other
-    commit if one of them has it, and abort otherwise."""
+    """All sites have voted yes, and the coordinator dies while it sends its precommits.
+
+    Sites that can reach each other commit if one of them has a precommit, and abort otherwise.
+    """
 
     def following(*sites):
         yield from (put(sites, number, "precommit") for number in SITES if sites[number] == YES)

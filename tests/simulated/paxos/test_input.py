@@ -1,4 +1,4 @@
-"""Validation, formats and permissions of the input to registers."""
+"""Checks the validation of register messages, their wire and disk formats, and permissions on register names."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def scenario(deliver):
     return cluster
 
 
-def test_no_field_makes_a_member_fail():
+def test_no_corrupt_message_field_crashes_a_member():
     first = {}
 
     def record(cluster, frame):
@@ -64,7 +64,7 @@ def test_no_field_makes_a_member_fail():
             scenario(swap)
 
 
-def test_the_formats(rewrite):
+def test_messages_and_files_match_the_golden_files(rewrite):
     frames = []
     member = scenario(lambda cluster, frame: (frames.append(frame.body), Cluster.deliver(cluster, frame))).members["b"]
     agrees("paxos_v2.txt", "".join(f"{body.hex()}\n" for body in dict.fromkeys(frames)), rewrite)

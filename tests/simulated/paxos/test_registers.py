@@ -33,7 +33,7 @@ def paxos(node):
     return member(node).registers.paxos
 
 
-def test_the_calls(group):
+def test_the_basic_register_operations(group):
     here, there = group["a"].register("r"), group["b"].register("r")
     assert (here.get("none"), here.entry(), here.delete()) == ("none", None, False)
     version = here.compare_and_set(None, version=coord.ABSENT)
@@ -54,14 +54,14 @@ def test_the_calls(group):
     assert member(group["a"]).report.build()["registers"] == [{"name": "r", "kind": "register", "version": version + 4}]
 
 
-def test_nothing_exists_before_the_first_register():
+def test_paxos_does_not_start_before_the_first_register_is_used():
     with Group(virtual=True) as group:
         group["a"].config["k"] = 1
         group.run(5)
         assert [paxos(node) for node in group.running] == [None] * 3
 
 
-def test_round_trips_and_syncs(group):
+def test_repeated_writes_skip_the_prepare_phase_and_reads_write_nothing(group):
     counts, register = paxos(group["b"]).proposer.counts, group["b"].register("r")
     for _ in range(5):
         register.increment()
@@ -74,7 +74,7 @@ def test_round_trips_and_syncs(group):
 
 
 @pytest.mark.parametrize("fault", [Group.kill, Group.pause])
-def test_no_gap_when_the_leader_owns_the_key(group, fault):
+def test_a_register_stays_available_when_the_leader_that_owns_it_fails(group, fault):
     leader, other = group.leader(), group.followers()[0]
     other.register("r").increment()
     paxos(leader).context.see(50)
@@ -103,7 +103,7 @@ def test_errors_say_whether_a_write_happened(group):
 
 
 @pytest.mark.parametrize("group", [{"max_registers": 2}], indirect=True)
-def test_decisions(group):
+def test_the_first_decision_wins_until_it_is_forgotten(group):
     a, b, _ = group.running
     assert (b.decided("job"), a.decide("job", "a"), b.decide("job", "b"), a.decide("other", 1)) == (None, "a", "a", 1)
     with pytest.raises(coord.QuotaExceeded, match="max_registers"):
@@ -116,7 +116,7 @@ def test_decisions(group):
 
 
 @pytest.mark.parametrize("group", [{"max_registers": 2}], indirect=True)
-def test_the_quota_is_what_a_majority_counts(group):
+def test_a_majority_decides_whether_the_quota_is_exceeded(group):
     a = group["a"]
     for name in "xy":
         a.decide(name, 1)
@@ -125,7 +125,7 @@ def test_the_quota_is_what_a_majority_counts(group):
     for name in "xy":
         a.forget(name)
     c = group.restart("c")
-    assert c.decide("new", 1) == 1, "c has missed the deletes, and is alone in counting two"
+    assert c.decide("new", 1) == 1, "only c, which missed the deletes, counts two decisions"
     group.kill("b")
     with pytest.raises(coord.QuotaExceeded):
         c.decide("without a majority for it", 1)
@@ -160,7 +160,7 @@ def test_tombstones_are_dropped_once_all_acceptors_are_reachable(group):
 
 @pytest.mark.parametrize("group", [{"snapshot_entries": 100}], indirect=True)
 @pytest.mark.parametrize("busy", ["register", "map"])
-def test_the_log_stays_short_whichever_is_written(group, busy):
+def test_the_log_is_compacted_under_register_or_config_writes(group, busy):
     group["a"].register("old").set("kept")
     for number in range(900):
         value = bytes(6000)
@@ -173,7 +173,9 @@ def test_the_log_stays_short_whichever_is_written(group, busy):
 
 
 def three_phase(group, work=lambda connection, row: connection.rows.add(row)):
-    """With a row at a, where it is enlisted, and one at b. c is a witness that knows the database of a."""
+    """Prepare a transaction that writes one row on a, the coordinator, and one on b. c is a witness that can connect to
+    the database of a.
+    """
     databases = [Database("db", name, False) for name in "ab"]
     for name, database in zip("abc", [*databases, databases[0]], strict=True):
         group[name].transactions.register("db", connect=database.connect, work=work)
@@ -221,7 +223,7 @@ def test_the_others_finish_the_branch_of_a_dead_coordinator(group):
     group.wait_until(lambda: not any(paxos(node).commits.records for node in group.running))
 
 
-def test_a_minority_keeps_its_branch_and_says_so(group):
+def test_a_partitioned_participant_keeps_its_branch_and_reports_it_as_blocked(group):
     tx, databases = three_phase(group)
     b = group["b"]
 
@@ -242,8 +244,11 @@ def test_a_minority_keeps_its_branch_and_says_so(group):
     assert not b.transactions.blocked()
 
 
-def test_a_commit_stays_known_for_its_branch_when_all_participants_lose_their_seats(group):
-    """As after `coord recover`. Were it forgotten, the branch would be taken for an orphan, and rolled back."""
+def test_a_commit_is_remembered_for_its_pending_branch_when_all_participants_are_replaced(group):
+    """This happens after `coord recover`.
+
+    If the commit were forgotten, the branch would be rolled back as an orphan.
+    """
     tx, databases = three_phase(group)
     b, resource = group["b"], group["b"].transactions._resources["db", None]
     work = resource.work

@@ -1,4 +1,4 @@
-"""Which dropped elections a new process finds in the log."""
+"""Checks which abandoned elections a new process reports as vacant, based on their history in the log."""
 
 import pytest
 

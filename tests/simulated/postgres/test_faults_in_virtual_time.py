@@ -1,4 +1,7 @@
-"""The scripted scenarios, a few random runs, and the mutants. `python tests postgres-simulation` runs more seeds."""
+"""Runs the scripted scenarios, a few random runs, and the mutants.
+
+`python tests postgres-simulation` runs more seeds.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def test_random_faults(number):
     run_seed(SEEDS[number])
 
 
-def test_a_seed_repeats():
+def test_the_same_seed_gives_the_same_trace():
     first, second = [], []
     for lines in (first, second):
         RandomRun(0, lines.append).run()

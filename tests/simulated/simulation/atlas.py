@@ -16,43 +16,43 @@ if TYPE_CHECKING:
     from simulated.simulation.orders import Order
     from simulated.simulation.simulator import GroupSimulation
 
-#: So many memberships may follow from those there are before nobody looks further.
+#: The search for possible future memberships stops after this many.
 _FOLLOWING_MAX = 200
 
 
 class Atlas:
     def __init__(self, sim: GroupSimulation, reserve: int) -> None:
-        """`reserve`: as many as are to stay dead in the end."""
+        """`reserve` is the number of members that will stay dead during recovery."""
         self._sim = sim
-        #: How many voters must be able beyond a majority.
+        #: How many working voters there must be in addition to a majority.
         self.reserve = reserve
         self._harm: dict[str, str] = {}
-        #: Places whose disk was lost, though its member may still be known by it.
+        #: Places whose disk was lost, although the group may still identify the member by that disk.
         self.swapped: set[str] = set()
 
-    # -- what has happened
+    # -- Past damage
 
     def harmed(self, place: str, what: str) -> None:
         self._harm[place] = what
 
     def harm(self, place: str) -> str:
-        """What happened to the disk there, or ""."""
+        """Return the damage that the disk at `place` has suffered, or ""."""
         return self._harm.get(place, "")
 
     def new_disk(self, place: str) -> None:
         self._harm.pop(place, None)
         self.swapped.add(place)
 
-    # -- what may happen
+    # -- Permitted damage
 
     def may_harm(self, place: str) -> bool:
-        """Could everything still be decided without the disk at that place?"""
+        """Return whether every possible membership keeps a quorum without the disk at `place`."""
         if self._harm.get(place):
             return True
         return self._could_bootstrap(without=place) and self.could_decide(self.possible(), without=place)
 
     def _could_bootstrap(self, without: str) -> bool:
-        """A group that is not founded needs so many for it as they were told."""
+        """Return whether the group has bootstrapped, or could still gather `expect` members without that place."""
         sim = self._sim
         if sim.truth.configs.newest is not None or not sim.knobs.expect:
             return True
@@ -77,44 +77,44 @@ class Atlas:
         return True
 
     def is_able(self, place: str | None) -> bool:
-        """Will whoever is at home there have its disk, run in the end, and lead if need be?"""
+        """Return whether the member at `place` will keep its disk, run during recovery, and be allowed to lead."""
         sim = self._sim
         if place is not None and place not in sim.members:
-            return True  # it is still to be furnished
-        # In the end nobody crashes any more, and who runs goes on, whatever its disk would tell the next start.
+            return True  # the place has yet to be set up
+        # Nothing crashes during recovery, so a running process continues even if its disk would fail the next start.
         harmed = place is not None and self._harm.get(place) and not (sim.calm and sim.live_process(place) is not None)
         return place is not None and not harmed and place not in sim.stay_dead and sim.options[place].priority >= 0
 
     def place_of(self, name: str, record: MemberRecord) -> str | None:
-        """Where the disk is that `record` means; None if it is lost."""
+        """Return the place of the disk that `record` refers to, or None if that disk is lost."""
         sim = self._sim
         if record.incarnation:
             return sim.place_of(record.incarnation)
-        # Who speaks up first for a new member is taken for it: perhaps one of that name that was removed, and has not
-        # heard of it. In the end, who does not run by then never will.
+        # The first process to answer under a new member's name is taken for that member. It may be a removed member of
+        # that name that does not know of its removal. During recovery, a process that is down stays down.
         for each, member in sim.members.items():
             if member == name and self._harm.get(each) and not (sim.calm and sim.live_process(each) is None):
                 return each
         place = sim.operator.planned_place(name)
-        # Somebody may have seen the one before.
+        # Another member may have seen the previous disk.
         anew = sim.operator.is_renewed(name)
         return None if place in self.swapped and record.voter and not anew else place
 
     def is_gone_long(self, record: MemberRecord) -> bool:
-        """Nothing runs on that disk since so long that no leader takes it for alive, and makes it a voter."""
+        """Return whether that disk has been out of use for so long that no leader would promote its member."""
         sim = self._sim
         timeout = 3 * sim.options[sim.names[0]].election_timeout[1] / min(sim.knobs.rates)
         return sim.silence(record.incarnation) > timeout + sim.network.slowest
 
-    # -- what may come to be in force
+    # -- Memberships that may take effect
 
     def possible(self) -> list[Membership]:
-        """Every membership that is in force somewhere, or was begun, and all that may follow from what was asked."""
+        """Return the memberships that are in effect or in some log, and all that pending requests can lead to."""
         sim = self._sim
         newest = sim.truth.configs.newest
         committed = newest[0] if newest else 0
         if sim.calm:
-            # What was written where the group has committed something else since can never come to be.
+            # An entry can never commit at an index where the group has committed a different entry.
             committed = max(committed, sim.truth.committed)
         begun = [newest[1]] if newest else [membership_of(dict.fromkeys(sim.initial_members, ""))]
         for place in sim.names:

@@ -14,14 +14,14 @@ from typing import Any
 from simulated.simulation.knobs import Knobs, draw
 from simulated.simulation.simulator import FaultId, GroupSimulation
 
-#: Knobs of parts of a simulation are named with the part.
+#: Nested knobs have one of these prefixes, as in `conditions.loss`.
 _PARTS = ("conditions", "hardware")
 
 
 @dataclass(frozen=True)
 class Case:
     seed: int
-    #: (knob, value), as `conditions.loss` and 0.0.
+    #: Pairs of a knob and its value, such as `conditions.loss` and 0.0.
     changes: tuple[tuple[str, Any], ...] = ()
     #: The faults to inject, or None for all.
     kept: frozenset[FaultId] | None = None
@@ -37,7 +37,7 @@ class Case:
         return GroupSimulation(self.seed, self.knobs(), trace, kept=self.kept)
 
     def run(self, trace: Callable[[str], None] | None = None) -> GroupSimulation:
-        """Raises what the simulation raises; an AssertionError says how to see it again."""
+        """Run the simulation. If a check fails, add the command that replays it to the AssertionError."""
         sim = self.build(trace)
         try:
             sim.run()
@@ -59,14 +59,14 @@ class Case:
         return replace(self, changes=tuple(sorted(changes.items())))
 
     def trace_hash(self) -> str:
-        """Of every word of the trace: equal only if everything happened alike."""
+        """Return a hash of the whole trace. Two runs have the same hash only if their events are identical."""
         hashed = hashlib.sha256()
         self.run(lambda line: hashed.update(line.encode()))
         return hashed.hexdigest()
 
 
 def read_case(seed: int, settings: list[str], only: str | None) -> Case:
-    """The reverse of `Case.command`. ValueError for what is no knob or no fault."""
+    """Parse the arguments that `Case.command` produces. Raise ValueError for an invalid knob or fault."""
     case = Case(seed)
     for setting in settings:
         name, _, text = setting.partition("=")
@@ -94,7 +94,7 @@ def _read_value(name: str, text: str) -> Any:
 
 
 def kind_of(error: AssertionError) -> str:
-    """What went wrong, without who and when: a smaller case must fail in the same way."""
+    """Return the failure without member names and times, so that the failure of a shrunk case can be compared."""
     message = str(error).partition("\n")[0]
     message = re.sub(r"^at [0-9.]+: (\w: )?", "", message)
     return f"{type(error).__name__} {re.sub(r'[0-9.]+|[abcde]', '#', message)[:40]}"

@@ -59,7 +59,7 @@ class Clients:
             client.process_died(process)
 
     def begin_recovery(self) -> None:
-        """Everybody, at every member, wants one more write and one more read."""
+        """Start one more write and one more read on every healthy member."""
         for process in self._sim.healthy():
             client = Client(self._sim, self.histories, len(self._clients))
             self._clients.append(client)
@@ -93,7 +93,7 @@ class Client:
         self._watch: WatchedChanges | None = None
 
     # -----------------------------------------------------------------------------------------------------------------
-    # One request after the other.
+    # The request loop.
 
     def rest(self) -> None:
         if self._last:
@@ -129,14 +129,14 @@ class Client:
         self.look()
 
     def _somebody(self) -> SimProcess | None:
-        """Mostly the same member; now and then whoever believes that it leads."""
+        """Choose a process: usually the previous one, and sometimes one that considers itself the leader."""
         sim, rng = self._sim, self._rng
         leaders = [process for process in sim.alive() if process.replica.core.role == LEADER]
         stays, asks_leader, other = rng.random() < 0.7, rng.random() < 0.4, rng.choice(sim.names)
         process = self._process
         if process is None or process.dead or not stays:
             process = rng.choice(leaders) if leaders and asks_leader else sim.live_process(other)
-        # A process that is paused asks nothing; it would look like a request of long ago.
+        # A paused process makes no requests. They would appear to have started long before they were sent.
         if process is None or process.paused_until > sim.timeline.now or process.failure is not None:
             return None
         if process is not self._process:
@@ -182,7 +182,7 @@ class Client:
         )
 
     def _ephemeral(self, process: SimProcess, key: str) -> None:
-        """Keys of a kind that end by themselves; only the model checks these."""
+        """Write an ephemeral or expiring key. Only the state model checks these keys."""
         ttl = int(self._rng.uniform(0.1, 3) * _NANOSECONDS) if self._rng.random() < 0.5 else 0
         call = ClientOperation("other", {})
         self._write(process, call, commands.put, (f"e{self._rng.randrange(3)}", self._value(), not ttl, ttl))
@@ -217,7 +217,7 @@ class Client:
             self._doubt(proposal)
             self._end(call, "unknown")
         elif isinstance(reply, CoordError):
-            # Any other error says that it had no effect and never will.
+            # Any other error guarantees that the write had no effect and never will.
             self._withdraw(proposal)
             self._end(call, "failed")
         elif reply[0] == _OK:
@@ -239,7 +239,7 @@ class Client:
         self._sim.replies.doubtful.add((proposal.session, proposal.sequence))
 
     def _give_up(self, call: ClientOperation, proposal: Proposal, process: SimProcess) -> None:
-        """As `Loop.stop_waiting`, in the caller's thread."""
+        """Stop waiting for a write, as `Loop.stop_waiting` does in the caller's thread."""
         if call is not self.call or process.dead:
             return
         if process.paused_until > self._sim.timeline.now:
@@ -277,7 +277,7 @@ class Client:
         read.floor, read.invoked = self._sim.truth.committed, self._sim.timeline.now
         self._read = read
         if process.local() < process.replica.reads_until and self._rng.random() < 0.5:
-            # As a thread does that finds the lease of its leader standing, and asks nobody.
+            # Like a caller's thread that finds the leader's lease valid, and reads without sending a request.
             self._sim.truth.note("read without a question, within a lease")
             done(None)
             return
@@ -297,7 +297,7 @@ class Client:
         self._seen[key] = 0 if row is None else row.revision
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Beginnings and ends.
+    # Recording the start and the end of an operation.
 
     def _begin(self, process: SimProcess, call: ClientOperation) -> None:
         self.call = call
@@ -323,7 +323,7 @@ class Client:
             return
         proposal, self._proposal, self._read = self._proposal, None, None
         writes = self.call.kind != "get"
-        # One that lives may yet send it.
+        # A process that is still alive may send the proposal later.
         sent = proposal is not None and (proposal.sent or not process.dead)
         if proposal is not None and sent:
             self._doubt(proposal)
@@ -333,7 +333,7 @@ class Client:
     # The watch.
 
     def look(self, *, final: bool = False) -> None:
-        """Take what the watch has to tell."""
+        """Consume and check the watch's pending events."""
         if not self._sim.knobs.watches:
             return
         if self._watch is None:
@@ -349,19 +349,22 @@ class Client:
 
 
 class WatchedChanges:
-    """One watch of everything under "k", resumed at the next member when its member dies; held against the truth."""
+    """A watch on the prefix "k", whose events are checked against `Truth`.
+
+    It resumes on another member if its member dies.
+    """
 
     def __init__(self, sim: GroupSimulation, *, conflate: bool) -> None:
         self._sim = sim
         self._conflate = conflate
         self.process: SimProcess | None = None
         self._watch: Watch | None = None
-        #: What it has told so far adds up to this, as of that revision.
+        #: The result of applying the events delivered so far, as of `_revision`.
         self._map: dict[str, tuple[bytes, int]] = {}
         self._revision = 0
-        #: In `truth.changes`: the first that it has not told.
+        #: The position in `truth.changes` of the first change that has not been delivered.
         self._next = 0
-        #: Up to here it need not tell every change: what was there when it began, or a snapshot's difference.
+        #: Up to this revision, the watch may skip changes, because it delivers the initial state or a snapshot's diff.
         self._skip_to = 0
 
     def look(self, process: SimProcess, rng: Any) -> None:
@@ -379,7 +382,7 @@ class WatchedChanges:
     def _begin(self, process: SimProcess, *, resume: bool) -> None:
         machine = process.replica.machine
         if machine.store.revision < self._revision and not resume:
-            # A member that lags; who begins anew there begins in the past, and may.
+            # A new watch on a lagging member starts in the past, which is allowed.
             self._sim.truth.note("watch begun in the past")
         watch = self._new(process)
         if resume:
@@ -394,7 +397,7 @@ class WatchedChanges:
             watch = self._new(process)
             self._map, self._revision, self._next = {}, 0, 0
             begin_watch(process.replica, watch, None, True)
-            # What was there is told as puts at the revisions that made them; deletes before that are not.
+            # Existing keys are delivered as puts with their original revisions. Earlier deletes are not delivered.
             self._skip_to = machine.store.revision
         self.process, self._watch = process, watch
 
@@ -413,7 +416,7 @@ class WatchedChanges:
         if change.revision < self._revision:
             truth.fail(f"W1: a watch goes back from {self._revision} to {change}")
         assert self.process is not None
-        # A snapshot is told as the difference it makes, which may be none.
+        # A snapshot is delivered as a diff, which may be empty.
         self._skip_to = max(self._skip_to, self._sim.installed.get(self.process.name, 0))
         if change.resync:
             truth.note("watch across a snapshot")
@@ -429,7 +432,7 @@ class WatchedChanges:
             self._map.pop(change.key, None)
 
     def _is_next(self, change: KeyChange) -> None:
-        """Every revision once, in order, none left out."""
+        """Check that every revision is delivered exactly once, and in order."""
         changes, truth = self._sim.truth.changes, self._sim.truth
         after = max(self._revision, self._skip_to)
         while self._next < len(changes) and (
@@ -444,7 +447,7 @@ class WatchedChanges:
         self._next += 1
 
     def _is_true(self, change: KeyChange) -> None:
-        """It happened; or, told from the difference with a snapshot, it is gone by then."""
+        """Check that a put really happened. Deletes are not checked, because they may come from a snapshot's diff."""
         truth = self._sim.truth
         if change.kind == PUT:
             known = [made for made in truth.changes if made.revision == change.revision and made.key == change.key]
@@ -452,7 +455,7 @@ class WatchedChanges:
                 truth.fail(f"W1: a watch tells {change}, which never was")
 
     def check_end(self) -> None:
-        """Nothing was left out: what it told adds up to what is there."""
+        """Check that the delivered events add up to the final state."""
         rows = self._sim.truth.machine.store.view()[1]
         expected = {key: (row[0], row[1]) for key, row in rows.items() if key.startswith("k")}
         if self._map != expected:

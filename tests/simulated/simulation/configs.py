@@ -22,14 +22,14 @@ Config = tuple[int, Membership]
 
 
 def halves(membership: Membership) -> list[frozenset[str]]:
-    """Everybody with a vote, placeholders included: one set, or the incoming and the outgoing one."""
+    """Return the set of voters, including placeholders. In joint consensus, return the incoming and outgoing sets."""
     incoming = frozenset(name for name, record in membership.members.items() if record.voter)
     found = [incoming | frozenset(membership.placeholders)]
     return [*found, frozenset(membership.outgoing)] if membership.outgoing else found
 
 
 def every_half(membership: Membership, counts: Callable[[str, MemberRecord], bool]) -> bool:
-    """Do more than half of each set count? Placeholders, and who is no member any more, never do."""
+    """Return whether `counts` is true for a majority of each voter set. Placeholders and former members never count."""
     members = membership.members
     for voters in halves(membership):
         yes = sum(name in members and counts(name, members[name]) for name in voters)
@@ -39,12 +39,12 @@ def every_half(membership: Membership, counts: Callable[[str, MemberRecord], boo
 
 
 def can_miss_each_other(one: Membership, other: Membership) -> bool:
-    """Could some of those who decide under `one`, and others under `other`, both decide, with no disk in both?"""
+    """Return whether a quorum of `one` and a quorum of `other` can be disjoint."""
     return all(_apart(some, others) for some in _disks(one) for others in _disks(other))
 
 
 def _disks(membership: Membership) -> list[tuple[frozenset[str], int]]:
-    """Of each set of voters: those who can answer, and how many of them it takes."""
+    """Return, for each voter set, the voters that can answer and the size of a majority."""
     found = []
     for voters in halves(membership):
         real = frozenset(name for name in voters if " " not in name)
@@ -55,24 +55,24 @@ def _disks(membership: Membership) -> list[tuple[frozenset[str], int]]:
 def _apart(one: tuple[frozenset[str], int], other: tuple[frozenset[str], int]) -> bool:
     (some, needed), (others, needed_there) = one, other
     if needed > len(some) or needed_there > len(others):
-        return False  # it decides nothing at all
+        return False  # one of the sets cannot form a quorum at all
     shared = len(some & others)
     from_shared = max(0, needed - len(some - others)) + max(0, needed_there - len(others - some))
     return from_shared <= shared
 
 
 class Configs:
-    """Which membership is in force where; and which disk is which."""
+    """Tracks which membership is in effect on each member, and which disks count towards its quorum."""
 
     def __init__(self, sim: GroupSimulation) -> None:
         self._sim = sim
         self._read: dict[bytes, Membership] = {}
-        #: Of each process: its log's epoch, how far it was read, and what it sets.
+        #: For each process: its log's epoch, the last index read, and the memberships found in the log.
         self._logs: dict[SimProcess, tuple[int, int, list[Config]]] = {}
-        #: Committed, by index; before the first one a group is what its initial members were started with.
+        #: The committed memberships, by index. Before the first, the initial members' start arguments define the group.
         self.committed: list[Config] = []
         self._indexes: list[int] = []
-        #: (term, index): memberships in force at the leader of each term, and since when.
+        #: For each term: the memberships that were in effect on its leader, with the time each took effect.
         self.of_terms: dict[int, list[tuple[float, Config]]] = {}
 
     def read(self, batch: Batch) -> Membership:
@@ -81,7 +81,7 @@ class Configs:
             found = self._read[batch.data] = membership_in(batch)
         return found
 
-    # -- what is committed
+    # -- Committed memberships
 
     def commit(self, batch: Batch) -> None:
         self.committed.append((batch.first, self.read(batch)))
@@ -89,21 +89,22 @@ class Configs:
 
     @property
     def newest(self) -> Config | None:
-        """The newest that is committed."""
+        """The newest committed membership."""
         return self.committed[-1] if self.committed else None
 
     def at(self, index: int) -> Config | None:
-        """The committed one in force at `index`."""
+        """Return the committed membership that is in effect at `index`."""
         position = bisect_right(self._indexes, index)
         return self.committed[position - 1] if position else None
 
-    # -- what is in a log
+    # -- Memberships in a log
 
     def in_log(self, process: SimProcess) -> list[Config]:
-        """All that its log sets, after the one that held where it begins; that one first."""
+        """Return the membership at the start of the process's log, followed by all memberships in the log."""
         log = process.replica.core.log
         if not log.last_index:
-            # Until it has a log, it may still be taken into another group than the one it was to found.
+            # Not cached: until it has a log, an initial member may still join an existing group instead of
+            # bootstrapping.
             return [self._base_of(process, log)]
         epoch, upto, found = self._logs.get(process, (-1, 0, []))
         if epoch != log.epoch or upto > log.last_index:
@@ -124,12 +125,15 @@ class Configs:
         self._logs.pop(process, None)
 
     def of(self, process: SimProcess) -> Config:
-        """In force at `process`: the newest in its log."""
+        """Return the membership in effect on `process`, which is the newest in its log."""
         return self.in_log(process)[-1]
 
     def may_lead(self, process: SimProcess) -> bool:
-        """Has it a vote in the membership in force, or in one that may yet be again: what is not known to be committed
-        may be taken back, and then it may be the only one with all that is."""
+        """Return whether `process` is a voter in its current membership, or in one that may take effect again.
+
+        A membership that is not known to be committed can be rolled back. The process may then be the only one that has
+        all committed entries.
+        """
         configs, commit = self.in_log(process), process.replica.core.commit
         sure = max(at for at, _ in configs if at <= commit or at == configs[0][0])
         return any(
@@ -139,37 +143,37 @@ class Configs:
         )
 
     def before(self, process: SimProcess, index: int) -> Config:
-        """In force at `process` when `index` was appended."""
+        """Return the membership that was in effect on `process` when `index` was appended."""
         return max((config for config in self.in_log(process) if config[0] < index), default=self.in_log(process)[0])
 
     def on_disk(self, place: str) -> Iterator[Config]:
-        """All that the log on a disk sets, whether a process runs there or not."""
+        """Yield all memberships in the log on a disk, even if no process runs there."""
         disk = self._sim.disks[place]
         batches = [*disk.view.batches, *(batch for persist in disk.pending_writes for batch in persist.batches)]
         for batch in batches:
             if batch.kind == MEMBERSHIP:
                 yield batch.first, self.read(batch)
 
-    # -- at the leader of a term
+    # -- Memberships on the leader of a term
 
     def leads_with(self, process: SimProcess) -> None:
-        """Note what is in force at a leader now."""
+        """Record the membership that is now in effect on a leader."""
         term, config = process.replica.core.term, self.of(process)
         history = self.of_terms.setdefault(term, [])
         if not history or history[-1][1] != config:
             history.append((self._sim.timeline.now, config))
 
     def of_term(self, term: int, since: float) -> list[Membership]:
-        """Those in force at the leader of `term` at some time from `since` on."""
+        """Return the memberships that were in effect on the leader of `term` at any time from `since` on."""
         history = self.of_terms.get(term, [])
         found = [membership for at, (_, membership) in history if at >= since]
         earlier = [membership for at, (_, membership) in history if at < since]
         return [*earlier[-1:], *found]
 
-    # -- who counts
+    # -- Quorums
 
     def is_quorum(self, membership: Membership, disks: Collection[int]) -> bool:
-        """Are `disks`, by incarnation, enough to decide?"""
+        """Return whether `disks`, given as incarnations, form a quorum."""
         return every_half(membership, lambda name, record: self.counts(name, record, disks))
 
     def counts(self, name: str, record: MemberRecord, disks: Collection[int]) -> bool:
@@ -178,7 +182,7 @@ class Configs:
         return any(self._sim.member_of(disk) == name for disk in disks)
 
     def is_member(self, process: SimProcess, membership: Membership) -> bool:
-        """Whether it is the very disk that is meant, or could be, as far as is written."""
+        """Return whether `membership` refers to the disk of `process`, or has recorded no disk for its name yet."""
         record = membership.members.get(process.member)
         incarnation = process.replica.identity.incarnation
         if record is None or f"{process.member} {incarnation:016x}" in (*membership.placeholders, *membership.outgoing):

@@ -25,18 +25,18 @@ _PAUSE_SECONDS = (0.1, 8.0)
 _CUT_SECONDS = (0.3, 8.0)
 _CLOG_SECONDS = (0.2, 4.0)
 _FULL_SECONDS = (0.5, 4.0)
-#: A leader in fault soon after its election: within this time.
+#: A fault that targets a new leader occurs within this many seconds of the election.
 _SOON_SECONDS = 0.3
-#: At most so many commands and file operations are still performed before a crash that was planned.
+#: A scheduled crash happens after at most this many more commands and file operations.
 _FUSE = 40
-#: How likely each kind of file operation is to fail next.
+#: The file operations that can fail. An operation that is listed twice fails twice as often.
 _FAILING = ("write", "sync", "sync", "create", "rename", "sync_directory", "unlink", "read")
 
 
 class Faults:
     def __init__(self, sim: GroupSimulation) -> None:
         self._sim = sim
-        #: How often each kind of fault struck.
+        #: How often each kind of fault was injected.
         self.struck: dict[str, int] = {}
         knobs = sim.knobs
         self._every(knobs.partition_every, "partition", self._partition)
@@ -68,7 +68,7 @@ class Faults:
         if self._sim.calm:
             return
         if self.allowed(name, number):
-            # Its own draws, so that leaving one fault out changes no other.
+            # Each fault has its own random stream, so that omitting one does not change the others.
             strike(stream(self._sim.seed, "blow", name, number))
         self._sim.timeline.after(rng.expovariate(1 / mean), self._strike, rng, mean, name, strike, number + 1)
 
@@ -81,7 +81,7 @@ class Faults:
         return True
 
     def _victim(self, rng: random.Random) -> str:
-        """Often the leader: that is where it hurts."""
+        """Choose the member that a fault hits. Prefer the leader, where faults matter most."""
         leads, anybody = rng.random() < 0.4, rng.choice(self._sim.names)
         leaders = [process.name for process in self._sim.alive() if process.replica.core.role == LEADER]
         return leaders[-1] if leads and leaders else anybody
@@ -100,7 +100,7 @@ class Faults:
             sim.heal()
         leader = sim.live_process(victim)
         if leader is not None and leader.replica.core.role == LEADER:
-            # What it still appends will be in nobody else's way but its own.
+            # Leave entries in the partitioned leader's log that no other member has.
             sim.write(leader, rng.randrange(1, 4))
             if rng.random() < sim.knobs.false_evidence:
                 for name in names:
@@ -113,16 +113,16 @@ class Faults:
         shape, half = rng.randrange(8), rng.randrange(1, len(names))
         others = [name for name in names if name != victim]
         if shape == 0:
-            # It keeps some friends, fewer than would make a majority.
+            # The victim is in a minority, possibly with other members.
             friends = others[: half % ((len(names) + 1) // 2)]
             return between([victim, *friends], [name for name in others if name not in friends])
         if shape == 1:
             return between(names[:half], names[half:])
         if shape == 2:
-            # It can be heard and hears nobody; or the other way round.
+            # A one-way partition: the victim can only send, or only receive.
             return [(one, victim) for one in others] if half % 2 else [(victim, one) for one in others]
         if shape == 3:
-            # Everybody only reaches the victim.
+            # The other members reach only the victim.
             return between(others, others)
         if shape == 4:
             return between([victim], others[:1])
@@ -141,7 +141,7 @@ class Faults:
         return [pair for pair in between(names, names) if rng.random() < 0.3]
 
     def _clog(self, rng: random.Random) -> None:
-        """Swizzled: some of a member's links, or all, let nothing through for a while, and then everything."""
+        """Hold back the frames on some or all of a member's links for a while, and then deliver them all."""
         sim, victim, seconds = self._sim, self._victim(rng), rng.uniform(*_CLOG_SECONDS)
         others = [name for name in sim.names if name != victim]
         links = [pair for pair in between([victim], others) if rng.random() < 0.7]
@@ -160,7 +160,7 @@ class Faults:
         sim.timeline.after(rng.uniform(0, 2 * sim.knobs.conditions.delay), sim.reset, links)
 
     def _false_evidence(self, rng: random.Random) -> None:
-        """Somebody is told that somebody died: long ago, and it is back; or it never did."""
+        """Report to one member that another has died. The report is out of date, or was never true."""
         sim = self._sim
         observer, peer = rng.choice(sim.names), self._victim(rng)
         if observer != peer and rng.random() < sim.knobs.false_evidence:
@@ -172,13 +172,13 @@ class Faults:
     def _crash(self, rng: random.Random) -> None:
         victim, down, crash_countdown = self._victim(rng), rng.uniform(*_DOWN_SECONDS), rng.randrange(_FUSE)
         if rng.random() < 0.1:
-            # Everybody at once.
+            # Crash all members at the same time.
             for name in self._sim.names:
                 self._sim.schedule_crash(name, 0, down * down / _DOWN_SECONDS[1])
         self._sim.schedule_crash(victim, crash_countdown if rng.random() < 0.7 else 0, down * down / _DOWN_SECONDS[1])
 
     def _stop(self, rng: random.Random) -> None:
-        """As a user stops it, politely; it comes back."""
+        """Stop a member gracefully, as a user would. It is restarted later."""
         process, timeout = self._sim.live_process(self._victim(rng)), rng.choice([0.0, 0.5, 5.0])
         if process is not None:
             self._sim.trace_event(process.name, f"is asked to stop within {timeout:g} seconds")
@@ -249,7 +249,7 @@ class Faults:
             sim.truth.note("misdirected")
 
     def _wipe(self, rng: random.Random) -> None:
-        """Everything is lost, and somebody starts it again under the same name; the others know better."""
+        """Wipe a member's disk. It restarts under the same name, but the others remember its old incarnation."""
         sim, victim = self._sim, self._victim(rng)
         early = sim.knobs.expect == len(sim.initial_members)
         if victim in sim.stay_dead or not sim.atlas.may_harm(victim) or not (early or sim.all_know(victim)):
@@ -260,10 +260,10 @@ class Faults:
         sim.truth.note("wiped")
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Fault that finds a new leader.
+    # Faults that target a new leader.
 
     def new_leader(self, process: SimProcess) -> None:
-        """Elections in quick succession, with entries of many terms left behind here and there."""
+        """Crash or partition a new leader, so that quick elections leave entries of many terms in the logs."""
         rng, sim = self._soon, self._sim
         strikes, when, how, crash_countdown = (
             rng.random(),

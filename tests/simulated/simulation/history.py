@@ -14,7 +14,7 @@ from coord.testing.revisions import check_revisions
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
-#: What is given to the search: operations, and writes of unknown outcome among them.
+#: The limits for the linearizability search: operations, and writes with an unknown outcome among them.
 _PART_MAX, _UNKNOWN_MAX = 100, 3
 
 _KINDS = {
@@ -29,11 +29,11 @@ _KINDS = {
 class ClientOperation:
     """One operation of one client."""
 
-    #: "get", "put", "delete", "transaction"; "other" is checked by the model of the state alone.
+    #: "get", "put", "delete" or "transaction". Only the state model checks the kind "other".
     kind: str
-    #: What keys become; None: deleted, or read.
+    #: The new value of each key. None means that the key is deleted or read.
     changes: dict[str, bytes | None]
-    #: Revisions keys must be at.
+    #: The revision that each key must have for the write to succeed.
     required: dict[str, int] = field(default_factory=dict)
     operation: Operation | None = None
 
@@ -47,7 +47,7 @@ class Histories:
     def __init__(self, sim: GroupSimulation) -> None:
         self._sim = sim
         self._history = History()
-        #: Operations begun.
+        #: The number of operations started.
         self.count = 0
 
     def begin(self, client: str, process: SimProcess, call: ClientOperation) -> None:
@@ -79,7 +79,7 @@ class Histories:
         changed: int = 0,
         found: tuple[str, tuple[bytes | None, int] | None] | None = None,
     ) -> None:
-        """`found`: (key, (value, revision) or None) of a read, or what was in the way of a write."""
+        """Record the outcome. `found` is (key, (value, revision) or None): a read's result, or a write's conflict."""
         operation, history, now = call.operation, self._history, self._sim.timeline.now
         if operation is None:
             return
@@ -103,8 +103,11 @@ class Histories:
         self._history.ok(now, operation, found=_found(found), at=process.replica.machine.applied_index)
 
     def check_end(self) -> None:
-        """By their revisions, against the one true log; and by search, which asks no revision, where that is sure to
-        end: parts that are not too large, with few writes of unknown outcome."""
+        """Check the history's revisions against the committed log, and then search for a linearization.
+
+        The search does not rely on revisions. To make sure that it ends, it covers only small parts of the history that
+        have few writes with an unknown outcome.
+        """
         operations = self._history.operations
         changes = [
             Change(made.revision, made.key, None if made.record is None else made.record.value, made.record is None)

@@ -14,7 +14,7 @@ from coord.testing.network import NetworkConditions
 from coord.testing.random_streams import stream
 
 NEVER = float("inf")
-#: Those that keep to the rules between fields; the others are set past the checks.
+#: Options that pass through the validation of `Options`. The others bypass it.
 _CHECKED = (
     "heartbeat",
     "election_timeout",
@@ -27,7 +27,7 @@ _CHECKED = (
 
 
 def tight(**settings: Any) -> Options:
-    """Options with limits smaller than any user may set, so that what is rare with large ones becomes common."""
+    """Return options with smaller limits than users may set, so that rare events become common."""
     options = Options(**{name: value for name, value in settings.items() if name in _CHECKED})
     for name, value in settings.items():
         object.__setattr__(options, name, value)
@@ -36,15 +36,15 @@ def tight(**settings: Any) -> Options:
 
 @dataclass(slots=True)
 class Knobs:
-    """Times in seconds; `every` knobs are mean intervals; rates are probabilities unless said otherwise."""
+    """Times are in seconds, and `*_every` knobs are mean intervals. Rates are probabilities unless stated otherwise."""
 
-    #: Callers use registers, too.
+    #: Whether clients also use registers.
     registers: bool = False
     members: int = 3
-    #: How long things go wrong before everything is repaired.
+    #: The length of the chaos phase. After it, all faults are healed.
     chaos: float = 12.0
     options: dict[str, Any] = field(default_factory=dict)
-    #: By position; one more than the others, or "never leads".
+    #: Each member's election priority, by position. A member with a negative priority never leads.
     priorities: tuple[int, ...] = ()
     #: How fast each member's clock runs.
     rates: tuple[float, ...] = ()
@@ -58,7 +58,7 @@ class Knobs:
     #: A connection is reset, and loses the frames in flight.
     reset_every: float = NEVER
     crash_every: float = NEVER
-    #: A member is stopped as a user stops it.
+    #: A member is stopped gracefully.
     stop_every: float = NEVER
     pause_every: float = NEVER
     stall_every: float = NEVER
@@ -67,33 +67,33 @@ class Knobs:
     #: A file operation fails; a disk is full for a while.
     disk_error_every: float = NEVER
     full_every: float = NEVER
-    #: A bit rots; a write goes astray; everything is lost. Within what the atlas allows.
+    #: Bit rot, misdirected writes and wiped disks, as far as the atlas allows them.
     rot_every: float = NEVER
     misdirect_every: float = NEVER
     wipe_every: float = NEVER
-    #: A leader is in fault soon after it was elected.
+    #: The probability that a leader crashes or is partitioned soon after its election.
     kill_new_leader: float = 0.0
-    #: How likely the death of a process is noticed at once, and how likely evidence is late or wrong.
+    #: The probabilities that a process's death is noticed immediately, and that a report of a death is late or false.
     notice: float = 1.0
     false_evidence: float = 0.0
-    #: A leader that hands over soon hears nobody.
+    #: The probability that a leader stops receiving frames soon after it starts a leadership transfer.
     deaf_on_transfer: float = 0.0
-    #: A process dies while it starts.
+    #: The probability that a process crashes during its start.
     crash_at_start: float = 0.0
-    #: Members that stay dead while the rest must recover; a minority.
+    #: The number of members that stay dead during recovery. They are a minority.
     stay_dead: int = 0
 
     # Members.
-    #: Somebody changes who the members are.
+    #: The operator requests a membership change.
     change_every: float = NEVER
-    #: Names beyond the initial members', and how many members there may be at most.
+    #: The number of names available for new members, and the maximum size of the group.
     spares: int = 2
     members_max: int = 5
     #: How likely a member that is added again is started with the disk it had.
     mistakes: float = 0.0
-    #: As `coord.Node`'s; 0 for None.
+    #: The `expect` argument of `coord.Node`, or 0 for None.
     expect: int = 0
-    #: Members are restarted with other `peers` than those the group was founded with.
+    #: The probability that a member restarts with different `peers` than the group was bootstrapped with.
     odd_peers: float = 0.0
 
     # Work.
@@ -110,7 +110,7 @@ class Knobs:
     #: Every member keeps writing while the faults heal: see `steady_load`.
     steady_load: bool = False
     keys: int = 4
-    #: Of several keys at once; without them each key's history stands for itself.
+    #: Whether clients write several keys at once. If not, each key's history is checked separately.
     transactions: bool = True
     value_bytes: int = 20
     client_timeout: float = 6.0
@@ -119,20 +119,20 @@ class Knobs:
     # Locks.
     lock_clients: int = 0
     locks: int = 1
-    #: Mean pause of a lock's client, and mean time from one thing it does with what it holds to the next.
+    #: A lock client's mean pause between requests, and its mean pause between actions while it holds a lock.
     lock_think: float = 0.1
     lock_hold: float = 0.3
-    #: Lock-delay, at most.
+    #: The maximum lock-delay.
     lock_delay: float = 0.0
     #: The share of lock requests that use the cache.
     cached_locks: float = 0.0
     #: An operator revokes a hold, or recalls a cached one. Holders then also call `check(min_remaining=...)`.
     revoke_every: float = NEVER
-    #: The acknowledgement of a renewal is held up, for up to one and a half times as long as a session lasts.
+    #: The probability that a renewal's acknowledgement is delayed, by up to 1.5 times the session TTL.
     acknowledgements_late: float = 0.0
 
     def describe(self) -> str:
-        """What differs from a quiet simulation."""
+        """Describe the knobs that differ from their defaults."""
         quiet = Knobs()
         told = []
         for knob in fields(self):
@@ -157,11 +157,11 @@ def _shown(value: object) -> str:
 
 
 def draw(seed: int) -> Knobs:
-    """The simulation of `seed`."""
+    """Return the knobs for `seed`."""
     rng = stream(seed, "knobs")
 
     def one_of(name: str, *values: float) -> float:
-        # A stream for each knob: a new knob changes no simulation that existed before it.
+        # Each knob has its own stream, so that adding a knob does not change existing simulations.
         return stream(seed, "knob", name).choice(values)
 
     members = int(one_of("members", 3, 3, 3, 3, 5, 5, 5, 1))
@@ -170,7 +170,8 @@ def draw(seed: int) -> Knobs:
     drift = one_of("drift", 0.001, 0.01, 0.05) if lease_reads else 0.01
     widest = drift if lease_reads else one_of("clocks", 0, 0.01, 0.3)
     rates = tuple(1 + stream(seed, "rate", position).uniform(-widest, widest) for position in range(members))
-    # Those that never lead, are harmed or stay dead must together be a minority, or nobody could promise anything.
+    # Members that never lead, have a damaged disk or stay dead must together be a minority. Otherwise coord guarantees
+    # nothing.
     spare = minority
     stay_dead = spare if one_of("stay dead", 0, 1) else 0
     spare -= stay_dead
@@ -199,7 +200,7 @@ def draw(seed: int) -> Knobs:
             "disk_stall_timeout": one_of("stall timeout", 0.5, 1.5) * pace,
             "max_batch_bytes": int(one_of("batch bytes", 300, 600, 10_000)),
             "max_append_bytes": int(one_of("append bytes", 1, 600, 1 << 20)),
-            # Where messages overtake each other, all but the first few of a large window are refused, again and again.
+            # If messages are reordered, followers keep rejecting all but the first few appends of a large window.
             "max_inflight_messages": int(one_of("inflight", 1, 2, 64 if in_order else 8)),
             "max_uncommitted_bytes": uncommitted,
             "snapshot_entries": int(one_of("snapshot entries", 1 << 30, 8, 20, 80)),
@@ -234,7 +235,7 @@ def draw(seed: int) -> Knobs:
         pause_every=one_of("pauses", NEVER, NEVER, 2),
         stall_every=one_of("stalls", NEVER, NEVER, 3),
         transfer_every=one_of("transfers", NEVER, NEVER, 1, 4),
-        # A clock that jumps breaks what a lease rests on: that its rate is right.
+        # Leases assume that clocks run at the right rate, which a clock jump violates.
         jump_every=NEVER if lease_reads else one_of("jumps", NEVER, NEVER, 3),
         disk_error_every=one_of("disk errors", NEVER, NEVER, NEVER, 2),
         full_every=one_of("full disks", NEVER, NEVER, NEVER, 3),
@@ -251,7 +252,7 @@ def draw(seed: int) -> Knobs:
         spares=int(one_of("spares", 1, 2, 3)),
         members_max=int(one_of("members at most", 4, 5, 5, 6)),
         mistakes=one_of("mistakes", 0, 0, 0.5),
-        # One that never leads may have the only log there is, and then all those who wait for all wait forever.
+        # A member that never leads may have the only log. Members that expect all the others would then wait forever.
         expect=int(one_of("expect", 0, 0, members, members // 2 + 1)) if min(priorities, default=0) >= 0 else 0,
         odd_peers=one_of("odd peers", 0, 0, 0.5),
         clients=int(one_of("clients", 1, 3, 6)),

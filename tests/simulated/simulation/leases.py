@@ -20,7 +20,7 @@ from simulated.simulation.truth import Truth
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
-#: What watchers of one session may be told after what. VALID to SUSPENDED is for processes that stood still.
+#: The allowed transitions between session states. VALID to SUSPENDED happens only in a process that was paused.
 _AFTER = {
     VALID: {JEOPARDY, SUSPENDED, EXPIRED},
     JEOPARDY: {VALID, SUSPENDED, EXPIRED},
@@ -44,17 +44,20 @@ class Asked:
         lost: Callable[[Asked, str], None] = lambda asked, reason: None,
         **arguments: Any,
     ) -> None:
-        """`told` once the outcome is known; `lost` when what was granted is lost. The rest is as for `LockRequest`."""
+        """Call `told` when the outcome is known, and `lost` when a granted lock is lost.
+
+        The other arguments are those of `LockRequest`.
+        """
         self.process = process
         self.request = LockRequest(name, notify=self._was_told, lost=self._was_lost, **arguments)
         self.uses_cache = self.request.cached
-        #: As told; "" before.
+        #: The outcome that was reported to the caller, or "" until then.
         self.outcome = ""
-        #: How it ended for its caller: "" while it may rely on it.
+        #: How the request ended for its caller, or "" while the caller may rely on it.
         self.ended = ""
         #: The reply to its release.
         self.reply: Any = None
-        #: The loop has taken its end upon itself, so there is nothing to be told any more.
+        #: The loop has started to release or abandon the request, so it must not report a loss any more.
         self._leaves = False
         self._leases = leases
         self._told = told
@@ -65,11 +68,11 @@ class Asked:
         return f"{request.name} for {self.process.name} ({request.session:x}, {request.id}), token {request.token}"
 
     def believes(self) -> bool:
-        """As `Hold.held`."""
+        """Return what `Hold.held` would return."""
         lease = self.request.lease
         return self.outcome == GRANTED and not self.ended and lease is not None and lease.is_valid(self.process.local())
 
-    # -- what a user does, in any thread
+    # -- The caller's actions, in any thread
 
     def ask(self) -> None:
         requests = self.process.replica.requests
@@ -81,21 +84,21 @@ class Asked:
             self._post(partial(requests.acquire, self.request))
 
     def check(self, min_remaining: float) -> None:
-        """As `Hold.check`."""
+        """Do what `Hold.check` does."""
         lease, now = self.request.lease, self.process.local()
         if lease is not None and self.believes() and lease.remaining(now) >= min_remaining:
             self.request.promise(now + min_remaining)
             self._leases.promised[self] = max(now + min_remaining, self._leases.promised.get(self, now))
 
     def give_up(self) -> bool:
-        """The caller's time is up. False: it was told meanwhile."""
+        """Abandon the request because of a timeout. Return False if the outcome has been reported in the meantime."""
         if not self.request.take_claim():
             return False
         self.abandon()
         return True
 
     def abandon(self) -> None:
-        """Whatever it has come to: nobody wants it."""
+        """Abandon the request, whatever its state."""
         self._end(GIVEN_UP)
 
         def abandon() -> None:
@@ -134,7 +137,7 @@ class Asked:
             self.process.calls.append(call)
             self.process.wake()
 
-    # -- what it is told, on the loop's thread
+    # -- Callbacks, on the loop's thread
 
     def _was_told(self, request: LockRequest) -> None:
         leases = self._leases
@@ -171,31 +174,34 @@ class Leases:
     def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
         self._sim = sim
         self._truth = truth
-        #: All that callers rely on, if their lease stands.
+        #: The holds that callers rely on, as long as their lease is valid.
         self.believers: dict[Asked, None] = {}
         #: Until when each caller relies on a `check`, by its own clock, even if the hold is revoked.
         self.promised: dict[Asked, float] = {}
         #: (session, request) of every hold that was ever revoked.
         self.revoked: set[tuple[int, int]] = set()
-        #: What each process was last told of which lease.
+        #: The lease and the session state that were last reported in each process.
         self._states: dict[SimProcess, tuple[Lease, str]] = {}
-        #: Of each process: which session's lease was confirmed, and by a renewal sent when.
+        #: For each process: the session whose lease was confirmed, and when the confirming renewal was sent.
         self._confirmed: dict[str, tuple[int, float]] = {}
         drift = max(abs(rate - 1) for rate in sim.knobs.rates)
-        #: Whether clocks run as evenly as sessions need it.
+        #: Whether the clocks' drift is within the bound that sessions assume.
         self._even = drift <= min(options.clock_drift for options in sim.options.values()) + 1e-9
 
     def require(self, holds: bool, what: str, asked: Asked) -> None:
         self._truth.require(holds, what, asked.process)
 
     def holds(self, asked: Asked) -> bool:
-        """By the one true log."""
+        """Return whether `asked` holds its lock according to the committed log."""
         request = asked.request
         hold = self._truth.machine.locks.hold(request.session, request.id)
         return hold is not None and hold.name == request.name and hold.token == request.token
 
     def _trusted(self, term: int) -> bool:
-        """Whether rules of time hold, as counted by who led `term`: a clock that jumps unseen voids them."""
+        """Return whether the timing rules apply to the leader of `term`.
+
+        Excessive drift or a recent clock jump voids them.
+        """
         leader = self._sim.place_of(self._truth.leaders.get(term, 0))
         options = self._sim.options[self._sim.names[0]]
         return self._even and self._sim.timeline.now - self._sim.jumped_at.get(leader or "", float("-inf")) > (
@@ -203,16 +209,18 @@ class Leases:
         )
 
     def _has_successor(self, process: SimProcess) -> bool:
-        """A member that is replaced while it lives: whoever takes its place takes over its session too, and nobody has
-        told the old process to stop."""
+        """Return whether the member was replaced while `process` still runs.
+
+        The replacement takes over the session, and nothing has notified the old process that it must stop.
+        """
         sim, member = self._sim, process.member
         return any(sim.members[place] == member for place in sim.processes if place != process.name)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What the log says.
+    # Checks that committed entries trigger.
 
     def session_ended(self, session: int, how: str, term: int) -> None:
-        """Its end is committed: its owner, also one that is paused, must not take it for valid any more."""
+        """Check that a session's owner, even a paused one, does not consider it valid once its end has committed."""
         if not self._trusted(term):
             return
         for process in self._sim.alive():
@@ -225,7 +233,7 @@ class Leases:
                 )
 
     def hold_gone(self, session: int, request: int, term: int, *, by_session: bool) -> None:
-        """A hold is over: whoever had it must not believe any more that it has."""
+        """Check that no caller still relies on a hold that has ended."""
         if by_session and not self._trusted(term):
             return
         for asked in self.believers:
@@ -243,10 +251,10 @@ class Leases:
                 self.require(early <= 0, f"L9: {asked} ends {early:.3f} s before the promised time", asked)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What members say.
+    # Checks of what members report.
 
     def granted(self, asked: Asked) -> None:
-        """It is told that it holds: so it does, and so do all who believe that they hold the same lock."""
+        """Check that `asked` really holds the lock that it was granted, as do all others that rely on the same lock."""
         request, lease = asked.request, asked.request.lease
         self._truth.note("lock granted")
         self.require(lease is not None and lease.session == request.session, f"L3: {asked} has another's lease", asked)
@@ -272,11 +280,11 @@ class Leases:
         hold = truth.machine.locks.hold(request.session, request.id)
         if hold is None:
             over = not truth.machine.has_session(request.session)
-            # Who ended it, and by which clock, is not known here; `session_ended` knew.
+            # The leader that ended the session, and so its clock, is unknown here. `session_ended` has checked that.
             even = self._even and not self._sim.jumped_at and not self._has_successor(asked.process)
             self.require(over and not even, f"L3: believes that it has {asked}; nobody else knows of it", asked)
             return
-        # While its own downgrade is on its way back to it, the log is ahead.
+        # The log is ahead of the caller while the reply to its downgrade is in flight.
         newer = hold.shared and not request.shared and hold.token > request.token
         self.require(
             hold.name == request.name and hold.slot == request.slot and (hold.token == request.token or newer),
@@ -285,7 +293,7 @@ class Leases:
         )
 
     def released(self, asked: Asked, reply: Any) -> None:
-        """A release was answered."""
+        """Check the reply to a release."""
         session = asked.request.session
         if isinstance(reply, Exception) or (asked.uses_cache and reply[0] == replies.GRANTED):
             return
@@ -299,7 +307,7 @@ class Leases:
             )
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Sessions, as told to whoever watches.
+    # Session states, as reported to watchers.
 
     def started(self, process: SimProcess) -> None:
         process.replica.own.watchers.append(partial(self._state, process))
@@ -317,7 +325,7 @@ class Leases:
             return
         before, told = known
         if before is not lease:
-            # A session that was given up may come back, with nothing it held; any other never does.
+            # Only a session that its owner gave up may come back, and then without its holds.
             truth.require(told == EXPIRED, f"S5: another session begins; the last was told to be {told}", process)
             truth.require(
                 before.session != lease.session or before.ended == LAPSED,
@@ -337,7 +345,10 @@ class Leases:
             truth.note("session suspended at once")
 
     def after_iteration(self, process: SimProcess) -> None:
-        """A lease that stands again brings beliefs back; by then they must be true."""
+        """Check the cache, revocations and the lease.
+
+        If a lease is valid again, its callers must really hold their locks.
+        """
         replica = process.replica
         for name, hold in replica.requests.cache.holds.items():
             self._truth.require(replica.now < hold.used_at + 2 * IDLE_SECONDS, f"L8: {name} stays cached", process)
@@ -363,7 +374,7 @@ class Leases:
                 self._is_true(asked)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # The end.
+    # Checks at the end of the run.
 
     def unfinished(self, process: SimProcess) -> list[str]:
         replica, missing = process.replica, []

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _NANOSECONDS = 1_000_000_000
 _PERMITS = 2
-#: (name, session, request, token) of a hold that is over.
+#: (name, session, request, token) of a hold that has ended.
 _Stale = tuple[str, int, int, int]
 
 
@@ -67,7 +67,7 @@ class LockClients:
             client.process_died(process)
 
     def begin_recovery(self) -> None:
-        """Everybody gives back what it has and waits for what it asked; then every member gets every lock once more."""
+        """Let the clients release their locks and finish their requests. Then acquire each lock on each member."""
         sim = self._sim
         for client in self._clients:
             client.hurry()
@@ -79,7 +79,7 @@ class LockClients:
             client.final_requests(process)
 
     def entries_to_come(self) -> int:
-        """For the last requests that nobody has asked for yet: one to acquire each lock, and one to release it."""
+        """Return how many entries the remaining final requests need: an acquire and a release for each lock."""
         return 2 * sum(len(client.wishes) for client in self._clients)
 
     def unfinished(self) -> list[str]:
@@ -93,16 +93,16 @@ class LockClient:
         self._cache_rng = stream(sim.seed, "lock cache", number)
         self._check_rng = stream(sim.seed, "lock check", number)
         self._process: SimProcess | None = None
-        #: Its one request, until all is done that it leads to.
+        #: The client's current request, until that request has completely ended.
         self.asked: Asked | None = None
-        #: Its last requests, during recovery: the locks that it has still to ask for.
+        #: The final requests that the client still has to make during recovery.
         self.wishes: list[partial[None]] = []
-        #: A hold of the past: nothing can be done with it any more.
+        #: A hold that has ended. Any use of it must fail.
         self._stale: _Stale | None = None
         self._values = 0
 
     # -----------------------------------------------------------------------------------------------------------------
-    # One request after the other.
+    # The request loop.
 
     def rest(self) -> None:
         if self.wishes:
@@ -157,7 +157,7 @@ class LockClient:
         asked.ask()
 
     def _somebody(self) -> SimProcess | None:
-        """Mostly the same member; often whoever believes that it leads."""
+        """Choose a process: usually the previous one, and often one that considers itself the leader."""
         sim, rng = self._sim, self._rng
         leaders = [process for process in sim.alive() if process.replica.core.role == LEADER]
         stays, asks_leader, other = rng.random() < 0.6, rng.random() < 0.3, rng.choice(sim.names)
@@ -169,7 +169,10 @@ class LockClient:
         return process
 
     def _is_awake(self, asked: Asked, call: partial[None]) -> bool:
-        """What threads of a process do they do when it runs."""
+        """Return whether the caller's thread can act now.
+
+        If its process is paused, schedule `call` for when it resumes.
+        """
         if asked is not self.asked or asked.process.dead or asked.process.failure is not None:
             return False
         if asked.process.paused_until > self._sim.timeline.now:
@@ -183,7 +186,7 @@ class LockClient:
             self._over("gives up", asked)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What it is told.
+    # Callbacks.
 
     def _told(self, asked: Asked) -> None:
         if asked.outcome != GRANTED:
@@ -212,12 +215,12 @@ class LockClient:
         if self.asked is not None and self.asked.process is process:
             asked, self.asked = self.asked, None
             if not process.dead and not asked.ended:
-                # It lives, and is no member: nobody waits for it any longer.
+                # The process is alive but is no longer a member, so the client stops waiting for it.
                 asked.abandon()
             self.rest()
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What it does with what it has.
+    # Actions on a held lock.
 
     def _use(self, asked: Asked) -> None:
         if not self._is_awake(asked, partial(self._use, asked)) or asked.ended:
@@ -227,7 +230,7 @@ class LockClient:
         if self._sim.calm or does < 0.4 or (asked.uses_cache and self._cache_rng.random() < 0.7):
             self._release(asked)
         elif does < 0.45:
-            # As when its thread is interrupted.
+            # Abandon the hold, as if the caller's thread had been interrupted.
             self._keep_stale(asked)
             asked.abandon()
             self._over("throws away", asked)
@@ -239,7 +242,7 @@ class LockClient:
             asked.set_value(self._value())
             self._go_on(asked)
         elif does < 0.77:
-            # For longer than a session lasts, if that is not renewed.
+            # Keep the lock for up to twice the session TTL, which requires renewals.
             seconds = 2 * rng.random() * self._sim.options[asked.process.name].session_ttl
             self._sim.timeline.after(seconds, self._use, asked)
         else:
@@ -260,7 +263,7 @@ class LockClient:
         stale, process = self._stale, asked.process
         late = self._rng.random() < 0.3
         if late and stale is not None and stale[1] == process.replica.numbering.session:
-            # A release that comes late, and a second time. In another session its numbers could mean another's.
+            # Send a late duplicate of a release. In another session, its numbers could refer to a different request.
             self._propose(process, commands.release, (stale[0], stale[2], stale[3], ""))
         if asked.uses_cache and self._cache_rng.random() < 0.8:
             self._sim.timeline.after(self._cache_rng.expovariate(5), self._again, asked)
@@ -281,7 +284,7 @@ class LockClient:
             self._ask(Asked(self._sim.leases, process, last.name, self._told, self._lost, **options))
 
     def _downgraded(self, asked: Asked, token: int, reply: Any) -> None:
-        """A release that was meant for what it had before comes too late."""
+        """Sometimes send a late release with the token from before the downgrade."""
         request = asked.request
         if reply == (GRANTED_REPLY, request.token, request.slot) and self._rng.random() < 0.3:
             self._propose(asked.process, commands.release, (request.name, request.id, token, ""))
@@ -306,7 +309,7 @@ class LockClient:
         return b"%d" % self._values
 
     # -----------------------------------------------------------------------------------------------------------------
-    # Its end.
+    # The end of a request.
 
     def _over(self, what: str, asked: Asked) -> None:
         self._say(what, asked)

@@ -24,22 +24,23 @@ _OF_LOCKS = frozenset((_ACQUIRE, _RELEASE, _CANCEL, _SET_VALUE, _DOWNGRADE, _CAC
 _COMPARE_HOLD = 2
 _RECALL_NANOSECONDS = 1_000_000_000
 _OK, _CONFLICT, _HOLD_GONE = 0, 4, 15
-#: Answers to an acquire that leave nothing.
+#: The replies to an acquire that leave neither a hold nor a waiter.
 _REFUSED = frozenset((1, 2, 3, 6, 11, 13, 14, 16))
 
 RequestId = tuple[int, int]
-#: A waiter as it is compared: id, priority, index of the entry that asked, owner.
+#: The compared fields of a waiter: id, priority, index of the requesting entry, owner.
 _Waiter = tuple[RequestId, int, int, str]
 
 
 class Shadow:
-    """One lock as it was after the last entry that touched it, and what it owes to the past."""
+    """The checker's copy of one lock after the last entry that changed it, including its pending lock-delays."""
 
     def __init__(self) -> None:
         self.holds: dict[RequestId, HoldRecord] = {}
         self.queue: list[_Waiter] = []
         self.permits = 0
-        #: By slot: not before, not before for who shares, and whose loss it was; dropped by the tick that opens it.
+        #: The lock-delay of each slot: its end, its end for shared requests, and the owner that lost the hold. The tick
+        #: that opens the slot removes the item.
         self.closed: dict[int, tuple[int, int, str]] = {}
 
 
@@ -48,9 +49,9 @@ class LockRules:
         self._sim = sim
         self._truth = truth
         self._locks: dict[str, Shadow] = {}
-        #: By lock and slot: the highest token ever. Those of one lock with one permit are all of slot 0.
+        #: The highest token ever issued, by lock and slot. A lock with one permit has only slot 0.
         self._tokens: dict[tuple[str, int], int] = {}
-        #: All that were ever granted, and all that were cancelled.
+        #: All requests that were ever granted, and all that were cancelled.
         self._granted: set[RequestId] = set()
         self._cancelled: set[RequestId] = set()
         #: Non-blocking requests, which may wait for a recall.
@@ -149,7 +150,10 @@ class LockRules:
                 self._expires.setdefault(id, machine.time + machine.sessions[holder].ttl)
 
     def _removed(self, hold: HoldRecord, index: int, batch: Batch, command: tuple[Any, ...], over: set[int]) -> None:
-        """Only its own release, with its token; its own cancelling; a delivered revocation; or its session's end."""
+        """Check that a hold ended by its own release or cancel, a delivered revocation, or the end of its session.
+
+        A release must have the hold's token.
+        """
         id = (hold.session, hold.request)
         released = command[0] == _RELEASE and (command[1], *command[4:7]) == (
             hold.session,
@@ -190,13 +194,13 @@ class LockRules:
         self._not_too_early(after, hold, index, command, free)
 
     def _not_too_early(self, after: Shadow, hold: HoldRecord, index: int, command: tuple[Any, ...], free: bool) -> None:
-        """What its holder lost without a word stays closed for as long as that holder asked, but to that holder."""
+        """Check that a lost lock is not granted during its lock-delay, except to the owner that lost it."""
         closed = after.closed.get(hold.slot)
         if closed is None:
             return
         now = self._truth.machine.time
         own = (command[0], *command[1:3]) == (_ACQUIRE, hold.session, hold.request)
-        # While others share it, who reclaims joins them like anybody: the delay stays, for those who want it alone.
+        # While others share the lock, a reclaiming owner just joins them. The delay remains for exclusive requests.
         if own and command[10] and free and closed[2] == hold.owner and max(closed[:2]) > now:
             self._truth.note("lock reclaimed")
             after.closed = {slot: kept for slot, kept in after.closed.items() if slot != hold.slot}
@@ -206,7 +210,10 @@ class LockRules:
             self._fail(f"L7: {hold} is granted {until - now} ns too early", index)
 
     def _altered(self, before: HoldRecord, after: HoldRecord, index: int, command: tuple[Any, ...]) -> None:
-        """Its own value; or its own downgrade, which is a grant like any other."""
+        """Check that a hold changed only through its holder's `set_value` or downgrade.
+
+        A downgrade gets a new token.
+        """
         own = command[0] in (_SET_VALUE, _DOWNGRADE) and command[1:2] + command[5:7] == (
             before.session,
             before.request,
@@ -225,7 +232,7 @@ class LockRules:
     # The lock as a whole.
 
     def _fits(self, name: str, lock: Shadow, index: int) -> None:
-        """Exclusive is alone, a slot has one holder, and those who share have one token."""
+        """Check that an exclusive holder is alone, each slot has one holder, and shared holders have the same token."""
         holds = list(lock.holds.values())
         if lock.permits == 1:
             alone = len(holds) < 2 or (all(hold.shared for hold in holds) and len({hold.token for hold in holds}) == 1)
@@ -252,8 +259,10 @@ class LockRules:
         outcome: Any,
         over: set[int],
     ) -> None:
-        """Granted is a front part of the queue, and the rest stays in order: by priority, then as they came; but the
-        successor somebody named is first."""
+        """Check that the grants are a prefix of the queue, and that the rest keeps its order.
+
+        The order is by priority and then by arrival, except that a named successor comes first.
+        """
         order = [waiter for waiter in before.queue if waiter[0][0] not in over]
         reply = outcome[2][0] if outcome is not None else _OK
         if command[0] == _ACQUIRE and reply not in _REFUSED:
@@ -281,7 +290,7 @@ class LockRules:
             self._fail(f"L5: the queue of {name} was to be {order}; granted {granted}, left {after.queue}", index)
 
     def _wakes(self, name: str, lock: Shadow, index: int) -> None:
-        """No lost wake-up: the first of the queue cannot be granted now, or a tick that is owed will."""
+        """Check for lost wake-ups: the head of the queue cannot be granted now, or a scheduled tick will grant it."""
         machine = self._truth.machine
         now, holds = machine.time, list(lock.holds.values())
         due = [max(closed[:2]) for closed in lock.closed.values()]
@@ -308,8 +317,7 @@ class LockRules:
             self._fail(f"L5: {name}: slots {open_slots} are open, and {head} waits", index)
 
     def _close_slots(self, session: int, how: str, command: tuple[Any, ...]) -> None:
-        """A session ended: what it held stays closed, unless it was closed in order or its process is known to be
-        dead."""
+        """Start the lock-delays of a session's holds, unless it was closed gracefully or its process is known dead."""
         orderly = how == "closed" or (how == "superseded" and command[0] == _OPEN and command[6])
         for lock in self._locks.values():
             for hold in lock.holds.values():
@@ -325,10 +333,10 @@ class LockRules:
             lock.closed[hold.slot] = max(not_before, until), shared, hold.owner
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What is written under a lock.
+    # Fenced writes.
 
     def _transaction(self, index: int, command: tuple[Any, ...], outcome: Any) -> None:
-        """L4: done only while the hold it names is there; and so, tokens never fall."""
+        """L4: a fenced write succeeds only while its hold exists, so the tokens of such writes never decrease."""
         if outcome is None or len(self._truth.replies.get(outcome[:2], ())) > 1:
             return
         reply = outcome[2][0]
@@ -352,7 +360,7 @@ class LockRules:
                 self._truth.note("written under a lock")
 
     def unfinished(self) -> list[str]:
-        """Once nobody wants a lock, there is none."""
+        """Describe the remaining locks. A lock must disappear once no client wants it."""
         locks = self._truth.machine.locks
         return [
             f"{name} is held by {locks.holders(name)}, waited for by {locks.queue(name)}, closed {locks.delayed(name)}"

@@ -40,7 +40,10 @@ def placeholder(name: str, record: MemberRecord) -> str:
 
 
 def asked_for(before: Membership, change: MemberChange) -> Membership | None:
-    """What `change` makes of `before`; None if it cannot be made. Written down once more, from the description."""
+    """Return the result of applying `change` to `before`, or None if it is invalid.
+
+    This is an independent implementation of the documented rules.
+    """
     name, record = change.name, before.members.get(change.name)
     members = dict(before.members)
     voters = tuple(sorted(halves(before)[0]))
@@ -73,7 +76,7 @@ def asked_for(before: Membership, change: MemberChange) -> Membership | None:
 
 
 def same(one: Membership, other: Membership) -> bool:
-    """Equal, whatever the order of sets that are written as lists."""
+    """Return whether two memberships are equal, ignoring the order of fields that represent sets."""
     return (
         dict(one.members) == dict(other.members)
         and set(one.outgoing) == set(other.outgoing)
@@ -88,21 +91,21 @@ class MemberRules:
         self._truth = truth
         self._configs = truth.configs
         self._require = truth.require
-        #: Changes as they were sent to a leader, and by whose order.
+        #: The changes that were sent to a leader, each with the order that caused it.
         self._sent: list[tuple[MemberChange, Order]] = []
-        #: (index, term) of a membership that was asked for, and by whose order: several may have asked for the same.
+        #: By (index, term) of a membership entry: the orders that requested it. Several may have requested the same.
         self._makes: dict[tuple[int, int], list[Order]] = {}
-        #: Of each leader: when its log had become how long, by its clock.
+        #: For each leader: its term, and the history of its log's length, by its own clock.
         self._lengths: dict[str, tuple[int, deque[tuple[float, int]]]] = {}
-        #: Each process's log and membership when last looked at.
+        #: Each process's log and membership at the last check.
         self._looked: dict[SimProcess, tuple[int, int, int, Membership]] = {}
-        #: What each process was last seen to know to be committed; and those that once were members by that.
+        #: The newest membership that each process knows to be committed, and the processes that have been part of one.
         self._knows: dict[SimProcess, int] = {}
         self._belongs: set[SimProcess] = set()
         truth.on_membership.append(self._committed)
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What members take to be in force.
+    # The membership that each member uses.
 
     def started(self, process: SimProcess) -> None:
         core = process.replica.core
@@ -113,7 +116,7 @@ class MemberRules:
             self.as_of_snapshot(process, core.snapshot)
 
     def after_iteration(self, process: SimProcess) -> None:
-        """Append time is when a membership comes into force; cutting it off the log takes it back (pitfall 24)."""
+        """Check that a membership takes effect when it is appended, and is rolled back when truncated (pitfall 24)."""
         core = process.replica.core
         now = core.log.epoch, core.log.last_index, core.commit, core.membership
         before = self._looked.get(process)
@@ -127,7 +130,7 @@ class MemberRules:
             self._must_stop(process, known[1])
 
     def _must_stop(self, process: SimProcess, membership: Membership) -> None:
-        """C11: who knows that it is no member any more goes on as one no longer than it leads."""
+        """C11: a member that knows of its removal must stop, unless it is still the leader."""
         name, core = process.member, process.replica.core
         record, incarnation = membership.members.get(name), process.replica.identity.incarnation
         if record is not None and record.incarnation == incarnation:
@@ -202,7 +205,7 @@ class MemberRules:
         self._truth.note(f"change begun: {orders[0].kind}")
 
     def _is_known_now(self, process: SimProcess, before: Membership, after: Membership) -> bool:
-        """Only what was not known of the members before is written down."""
+        """Return whether the change only records details of the existing members, such as their incarnations."""
         if before.members.keys() != after.members.keys():
             return False
         known = {
@@ -240,7 +243,7 @@ class MemberRules:
     # New voters.
 
     def length(self, process: SimProcess) -> None:
-        """Note how long a leader's log is now."""
+        """Record the current length of a leader's log."""
         core = process.replica.core
         term, lengths = self._lengths.get(process.name, (0, None))
         if lengths is None or term != core.term:
@@ -250,13 +253,13 @@ class MemberRules:
             lengths.append((process.local(), core.log.last_index))
 
     def _may_vote_now(self, process: SimProcess, name: str, record: MemberRecord) -> None:
-        """It is known which disk it is, and that disk has what the leader had a little while ago (pitfall 27)."""
+        """Check that a new voter's disk is known, and has the entries that the leader had recently (pitfall 27)."""
         self._require(record.incarnation != 0, f"C7: {name} is to vote, and nobody knows which disk it is", process)
         core, settings = process.replica.core, process.replica.core.settings
         lengths = self._lengths.get(process.name, (0, deque[tuple[float, int]]()))[1]
         long_ago = process.local() - 2 * settings.election_timeout[0] - 3 * settings.heartbeat
         needed = max((length for at, length in lengths if at <= long_ago), default=0)
-        # Nothing tells how long the log was when it began to lead.
+        # The log's length before this leader's election is unknown.
         term = core.log.term_at(needed)
         if not needed or term is None:
             return
@@ -267,7 +270,7 @@ class MemberRules:
         )
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What is committed.
+    # Committed changes.
 
     def _committed(self, batch: Batch) -> None:
         orders = self._makes.get((batch.first, batch.term))

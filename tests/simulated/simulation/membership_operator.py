@@ -35,16 +35,16 @@ from simulated.simulation.register_clients import has_lost_acceptors
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
-#: Orders at a time.
+#: The maximum number of pending orders.
 _OPEN_MAX = 2
-#: In the end, how often something may be asked for before it is a bug that it is not done.
+#: If recovery needs more requests than this, that is a bug.
 _ASKED_MAX = 40
 #: Seconds.
 _SOON = (0.0, 3.0)
 _STAYS = (0.1, 6.0)
 _AWAY = (0.5, 5.0)
 _TIMEOUT = (1.0, 15.0)
-#: How likely a removed process comes back, again and again.
+#: The probability that a removed process is restarted, each time that it stops.
 _COMES_BACK = 0.4
 
 
@@ -53,7 +53,7 @@ class Operator:
         self._sim = sim
         self._rng = stream(sim.seed, "steward")
         self.orders: list[Order] = []
-        #: Members whose disk is lost and who are left like that, to be refused forever.
+        #: Members that have lost their disk and are deliberately not replaced. The group rejects them forever.
         self.left: set[str] = set()
         self._recovery_requests = 0
         self._asks_at = 0.0
@@ -65,7 +65,7 @@ class Operator:
     # Orders, for the checkers.
 
     def order_of(self, process: SimProcess, number: int) -> Order | None:
-        """By the number under which its member asks."""
+        """Return the order that `process` sends under the request number `number`."""
         for order in self.orders:
             if order.process is process and order.request is not None and order.request.number == number:
                 order.expected = max(order.expected, process.replica.core.history.latest_index)
@@ -73,7 +73,10 @@ class Operator:
         return None
 
     def given_at(self, process: SimProcess, makes: Callable[[MemberChange], bool]) -> list[Order]:
-        """Those of that member, which leads, that it may carry out by itself."""
+        """Return the matching orders given at `process`.
+
+        As the leader, it may carry them out without sending a request.
+        """
         return [
             order for order in self.orders if order.process is process and not order.made_at and makes(order.change())
         ]
@@ -81,8 +84,10 @@ class Operator:
     def following(
         self, membership: Membership, used: frozenset[Order]
     ) -> Iterator[tuple[Membership, frozenset[Order]]]:
-        """What may be made of it: by leaders themselves, and by orders that may still be carried out, but for those
-        that were `used` already."""
+        """Yield the memberships that can follow `membership`, by a leader's automatic step or by a pending order.
+
+        Orders in `used` are skipped.
+        """
         if membership.outgoing:
             staying = {name: record for name, record in membership.members.items() if not record.leaving}
             yield _with(membership, staying, membership.placeholders), used
@@ -104,7 +109,7 @@ class Operator:
             return True
         sim = self._sim
         if sim.calm and sim.timeline.now > sim.knobs.chaos + 2 * sim.network.slowest:
-            return False  # nothing that was sent for it is still on its way
+            return False  # none of its messages can still be in flight
         return newest is not None and order.expected >= newest[0]
 
     def open(self) -> list[Order]:
@@ -163,7 +168,11 @@ class Operator:
         return order
 
     def _prepare_replace(self, rng: random.Random, order: Order, membership: Membership) -> None:
-        """Its disk is lost already, or before anybody asks, or when it is replaced; or it lives on elsewhere."""
+        """Choose how a member is replaced.
+
+        Its disk is already lost, is lost before the request, or is lost at the replacement. Or it keeps running at the
+        old place.
+        """
         sim, name = self._sim, order.name
         record = membership.members[name]
         place = sim.place_of(record.incarnation) if record.incarnation else sim.current_places.get(name)
@@ -191,18 +200,18 @@ class Operator:
         order.address = address_of(order.place)
 
     def _twice(self, rng: random.Random, order: Order) -> None:
-        """Somebody else asks for the very same."""
+        """Request the same change through another member."""
         others = [process for process in self._sim.alive() if process is not order.process]
         if others:
             again = replace(order, process=rng.choice(others), request=None, fresh=False)
             self._give(again)
 
     def _give(self, order: Order) -> bool:
-        """Ask for it, if the group can stand it."""
+        """Request the change if the group can tolerate it. Return whether it was requested."""
         sim, process = self._sim, order.process
         if process.dead or process.failure is not None:
             return False
-        order.expected = 1 << 62  # for as long as it is only considered
+        order.expected = 1 << 62  # makes the atlas treat the order as pending during the next check
         self.orders.append(order)
         could = (order.place or order.kind in (PROMOTE, REMOVE)) and sim.atlas.could_decide(sim.atlas.possible())
         order.expected = -1
@@ -220,14 +229,14 @@ class Operator:
             start = self._how_to_start(order.name, order.place)
             sim.add_place(order.place, order.name, options, start, rate)
         if order.kind in (ADD, REPLACE) and sim.live_process(order.place) is None and self._rng.random() < 0.5:
-            # Started before it is added, or after.
+            # The new member may start before or after it is added.
             self._start(order.place, self._rng.uniform(*_SOON))
         self.ask(order)
         sim.timeline.after(self._rng.uniform(*_TIMEOUT), self._give_up, order)
         return True
 
     def ask(self, order: Order) -> Order:
-        """Ask for it, whatever comes of it."""
+        """Request the change without checking that the group can tolerate it."""
         sim, process = self._sim, order.process
         if order not in self.orders:
             self.orders.append(order)
@@ -250,7 +259,7 @@ class Operator:
         return order
 
     def _give_up(self, order: Order) -> None:
-        """As a caller whose time is up; what was sent of it may yet be done."""
+        """Abandon the order like a caller that times out. If it was sent, it may still be carried out."""
         if order.answered or order.process.dead or order.request is None or self._sim.calm:
             return
         self._sim.truth.note("order given up")
@@ -279,14 +288,14 @@ class Operator:
             sim.truth.note("order in doubt")
 
     def _was_another(self, order: Order) -> None:
-        """C8: who is told that nothing was changed is told the truth."""
+        """C8: a refused order had no effect, so another order must have caused the change that was attributed to it."""
         free = [other for other in order.others if not other.made_at and not other.refused]
         if not free:
             self._sim.truth.fail(f"C8: {order} was carried out at {order.made_at}; {order.fate()}")
         free[0].made_at, order.made_at = order.made_at, 0
 
     def _is_true(self, order: Order) -> None:
-        """C9: who is told that it is done can see it in what is committed, now or at some time since."""
+        """C9: an order that is reported as done is visible in a membership committed since the request."""
         sim = self._sim
         committed = sim.truth.configs.committed
         if not any(self._is_so(order, membership) for index, membership in committed if index >= order.since):
@@ -308,10 +317,10 @@ class Operator:
         return True
 
     # -----------------------------------------------------------------------------------------------------------------
-    # What follows.
+    # After a change has committed.
 
     def made(self, order: Order) -> None:
-        """It has committed."""
+        """Start, wipe or retire the affected processes once the change has committed."""
         if order.only:
             return
         sim, rng, name = self._sim, self._rng, order.name
@@ -331,7 +340,7 @@ class Operator:
             self._retire(before)
 
     def _is_old_disk(self, order: Order) -> bool:
-        """Is what is at its place the disk that was replaced?"""
+        """Return whether the disk at the order's place is the one that was replaced."""
         sim = self._sim
         former = sim.truth.configs.at(order.made_at - 1)
         assert former is not None
@@ -339,14 +348,14 @@ class Operator:
         return unknown or self._was_member(order.place)
 
     def _was_member(self, place: str) -> bool:
-        """Has the disk there been one of the group's, at some time?"""
+        """Return whether the disk at `place` was ever part of a committed membership."""
         sim, member = self._sim, self._sim.members[place]
         incarnation = sim.incarnations.get(place)
         records = [membership.members.get(member) for _, membership in sim.truth.configs.committed]
         return any(record is not None and record.incarnation == incarnation for record in records)
 
     def _retire(self, place: str) -> None:
-        """Nobody needs what runs there any more. It goes on for a while, or forever; it may come back."""
+        """Let a process that is no longer needed run for a while, or forever. If it is stopped, it may come back."""
         sim, rng = self._sim, self._rng
         how, stays = rng.random(), rng.uniform(*_STAYS)
         if how < 0.5:
@@ -370,7 +379,7 @@ class Operator:
             self._retire(place)
 
     def removed(self, process: SimProcess) -> None:
-        """It has stopped itself, for the group has removed it."""
+        """Check that a process that stopped because of its removal was really removed, and perhaps restart it."""
         sim, incarnation = self._sim, process.replica.identity.incarnation
         records = [membership.members.get(process.member) for _, membership in sim.truth.configs.committed]
         named = [record is not None and record.incarnation == incarnation for record in records]
@@ -386,7 +395,7 @@ class Operator:
     # Places.
 
     def _hosts_member(self, place: str) -> bool:
-        """Is a member at home there, or has whoever was there before spoken up first and been taken for it?"""
+        """Return whether a current member belongs at `place`, or the old disk there was taken for that member."""
         sim, newest, member = self._sim, self._sim.truth.configs.newest, self._sim.members[place]
         record = newest[1].members.get(member) if newest is not None else None
         if record is None:
@@ -394,12 +403,12 @@ class Operator:
         return sim.current_places.get(member) == place or sim.place_of(record.incarnation) == place
 
     def planned_place(self, name: str) -> str | None:
-        """Where that member is, or is to be, at home."""
+        """Return the place where a pending order will put the member, or else its current place."""
         planned = (order.place for order in self.orders if order.name == name and self._may_happen(order))
         return next(filter(None, planned), self._sim.current_places.get(name))
 
     def moves(self, name: str, address: str) -> bool:
-        """May that member soon be elsewhere?"""
+        """Return whether a pending order would move the member away from `address`."""
         return any(
             order.name == name and order.address not in ("", address)
             for order in self.orders
@@ -407,11 +416,14 @@ class Operator:
         )
 
     def is_renewed(self, name: str) -> bool:
-        """Whoever comes to be at home there is known to be new."""
+        """Return whether a pending order adds or replaces the member, so that the group expects a new disk."""
         return any(order.name == name and order.kind in (ADD, REPLACE) for order in self.open())
 
     def _choose_place(self, rng: random.Random, order: Order) -> None:
-        """For a member that is added: a new place, or where it once was, with a new disk; by mistake with the old."""
+        """Choose a new place for an added member, or its former place.
+
+        There it gets a new disk, or the old one by mistake.
+        """
         sim, name = self._sim, order.name
         place = sim.current_places.get(name)
         if place is None or rng.random() < 0.4 or sim.live_process(place) is not None or sim.atlas.harm(place):
@@ -428,7 +440,7 @@ class Operator:
         return f"{name}{taken + 1}" if taken else name
 
     def _how_to_start(self, name: str, place: str) -> StartArguments:
-        """What somebody new is told of the members: all, or one, or none."""
+        """Return the start arguments of a new member, whose `peers` name all existing members, one, or none."""
         newest, rng = self._sim.truth.configs.newest, self._rng
         assert newest is not None
         known = {each: record.address for each, record in newest[1].members.items() if each != name}
@@ -436,7 +448,7 @@ class Operator:
         if how < 0.4:
             return StartArguments({**known, **own}, join=True)
         if how < 0.6:
-            # Two that are new must not be enough to found a group of their own.
+            # Two new members must not be enough to bootstrap a group of their own.
             return StartArguments({**known, **own}, join=len(known) < 3)
         if how < 0.8:
             return StartArguments({one: known.get(one, ""), **own}, join=True)
@@ -450,12 +462,12 @@ class Operator:
     # During recovery.
 
     def begin_recovery(self) -> None:
-        """What was begun is finished, operator errors are corrected; some who lost their disk are left alone."""
+        """Restart the members that should run. Some voters that lost their disk are chosen to stay unreplaced."""
         sim, rng = self._sim, self._rng
         newest = sim.truth.configs.newest
         if newest is None:
             if sim.atlas.swapped:
-                # Whom they have seen, and who is no more, only a new start makes them forget.
+                # Only a restart makes the initial members forget a lost disk that they have seen.
                 for name in sim.initial_members:
                     sim.kill(name, power=False)
             return
@@ -475,12 +487,12 @@ class Operator:
         return record.incarnation != 0 and self._sim.place_of(record.incarnation) is None
 
     def _may_go(self, place: str) -> bool:
-        """Whoever is there may be about to vote, and then nothing is decided without it."""
+        """Return whether the group can do without `place`. Its member may be about to become an indispensable voter."""
         atlas = self._sim.atlas
         return atlas.could_decide(atlas.possible(), without=place)
 
     def _need(self) -> tuple[str, str] | None:
-        """What has to be asked for, for the group to be whole."""
+        """Return the kind of change and the member that the group needs next to be complete, or None."""
         sim, newest = self._sim, self._sim.truth.configs.newest
         if newest is None:
             return None
@@ -493,10 +505,10 @@ class Operator:
             halted = process is not None and process.dead and process.replica.core.removed
             elsewhere = place != sim.current_places.get(name, place)
             if elsewhere and place is not None and (record.voter or not (halted or self._may_go(place))):
-                sim.current_places[name] = place  # so be it
+                sim.current_places[name] = place  # accept the disk that the group has recorded
                 continue
             if self._is_lost(name, membership) or halted or elsewhere:
-                # Lost, or stopped permanently; or it was added again, and what it was before spoke up first.
+                # Its disk is lost, it has stopped permanently, or it was added again and its old disk answered first.
                 return REPLACE, name
             placeholders = any(each.startswith(f"{name} ") for each in membership.placeholders)
             if placeholders and not record.voter and not record.promote:
@@ -504,11 +516,11 @@ class Operator:
         return None
 
     def look(self) -> None:
-        """Once in a while: ask for what is still needed."""
+        """Request the changes that the group still needs. Called periodically during recovery."""
         sim, rng = self._sim, self._rng
         for order in self.open():
             if not sim.is_healthy(order.process):
-                # Nobody there can tell.
+                # A process that is not a member cannot report the outcome.
                 order.answered = True
             elif order.is_told_to_force() and has_lost_acceptors(sim):
                 # It would wait forever. If the group needs it, it is asked for again below, by force.
@@ -517,7 +529,7 @@ class Operator:
         need = self._need()
         for order in self.open():
             if need is not None:
-                # What stands in its way may be the very thing that is needed; that itself may go on.
+                # A pending order may block the needed change, so abandon it, unless it is that change itself.
                 order.answered = True
                 if (order.kind, order.name) != need:
                     self._abandon(order)
@@ -544,7 +556,7 @@ class Operator:
             sim.allow_time()
 
     def _renew_former(self) -> None:
-        """Who was added again and never stopped is told that it needs an empty disk; it is given one."""
+        """Give an empty disk to each member that was added again but still has its old disk."""
         sim, newest = self._sim, self._sim.truth.configs.newest
         for name, record in newest[1].members.items() if newest is not None else ():
             current_place = sim.current_places.get(name)

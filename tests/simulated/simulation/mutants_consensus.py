@@ -225,7 +225,7 @@ THE_LOG = [
         (follower, "_accept", "if log.term_at(batch.first) == batch.term:", "if batch.last <= log.last_index:"),
     ),
     mutant(
-        # With hints there is never a matching append before a conflicting one, so this alone would do no harm.
+        # With hints, a matching append never precedes a conflicting one, so the first edit alone would be harmless.
         "an acknowledgement names the end of the log",
         "pitfall 14, CCF #6016",
         (follower, "on_append", "batches[-1].last if batches else previous", "core.log.last_index"),

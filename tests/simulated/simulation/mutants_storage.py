@@ -30,7 +30,7 @@ from simulated.simulation.scenarios_disks import (
     power_lost_in_the_middle_of_writes,
 )
 
-#: Writes and syncs in two steps each time.
+#: Makes the log write and sync in two separate steps every time.
 _APART = (WriteAheadLog, "commit", "together = self._named and not self._mark_unsynced", "together = False")
 _SYNC = "self._files.sync(self._handle)\n        self._mark_unsynced = False\n    if not self._named:"
 _RENAME = 'self._files.rename(self._temporary(segment.number), f"{self._directory}/{segment.name}")'

@@ -45,12 +45,12 @@ class Mutant:
         sim = self._build(seed, NEVER)
         with suppress(AssertionError):
             sim.run()
-        # Rounded up, as the file of catches keeps one digit.
+        # Rounded up, because CAUGHT.txt keeps one decimal place.
         shown = math.ceil(10 * sim.timeline.now + 0.01) / 10
         return shown if shown < sim.knobs.chaos else NEVER
 
     def length(self, seed: int) -> float:
-        """How long the simulation of `seed` may last, by its own clock; 0 for a scenario."""
+        """Return the longest simulated time that `seed` may take, or 0 for a scenario."""
         if self.scenario is not None:
             return 0.0
         knobs = self.knobs_of(seed)
@@ -100,7 +100,7 @@ def applied(mutant: Mutant) -> Iterator[None]:
 
 
 def stale_leaders(knobs: Knobs) -> None:
-    """Leaders that do not know that others lead, and are asked."""
+    """Clients send requests to deposed leaders that do not know of the new leader."""
     knobs.partition_every, knobs.kill_new_leader = 0.7, 0.7
     knobs.clients, knobs.reads, knobs.think, knobs.keys = 6, 12, 0.02, 2
     knobs.conditions.hold, knobs.conditions.late, knobs.notice = True, 0.05, 1.0
@@ -116,7 +116,7 @@ def leases(knobs: Knobs) -> None:
 
 
 def three_members(knobs: Knobs, count: int = 3) -> None:
-    """Three that are alike, all of them needed, on disks that neither fail nor rot."""
+    """Use `count` identical members. None stays dead, and their disks neither fail nor rot."""
     knobs.members_max = 5
     knobs.members, knobs.stay_dead, knobs.chaos = count, 0, min(knobs.chaos, 10.0)
     knobs.rot_every = knobs.misdirect_every = knobs.wipe_every = knobs.disk_error_every = knobs.full_every = NEVER
@@ -124,7 +124,7 @@ def three_members(knobs: Knobs, count: int = 3) -> None:
 
 
 def many_terms(knobs: Knobs) -> None:
-    """Leaders that end before they have done anything."""
+    """Leaders crash or are partitioned right after their election."""
     three_members(knobs)
     knobs.kill_new_leader, knobs.crash_every, knobs.partition_every, knobs.conditions.loss = 1.0, 0.7, 1.5, 0.0
 
@@ -135,14 +135,14 @@ def slow_disks(knobs: Knobs) -> None:
 
 
 def late_answers(knobs: Knobs) -> None:
-    """The same member leads again before all has arrived that was said to it in an older term."""
+    """A member becomes the leader again while messages to it from an older term are still in flight."""
     three_members(knobs)
     knobs.transfer_every, knobs.kill_new_leader, knobs.crash_every, knobs.partition_every = 0.4, 0.3, NEVER, 2.0
     knobs.conditions.late, knobs.conditions.late_by, knobs.conditions.loss, knobs.think = 0.3, 3.0, 0.0, 0.05
 
 
 def cut_off_leaders(knobs: Knobs) -> None:
-    """Leaders that nobody answers, for long."""
+    """Leaders are partitioned for a long time."""
     three_members(knobs)
     _fast_timers(knobs)
     knobs.partition_every, knobs.kill_new_leader = 1.5, 1.0
@@ -163,7 +163,7 @@ def slow_rounds(knobs: Knobs) -> None:
 
 
 def _fast_timers(knobs: Knobs) -> None:
-    """And hardware that is fast enough for them."""
+    """Use short timeouts, and hardware that is fast enough for them."""
     knobs.options |= {
         "heartbeat": 0.05,
         "election_timeout": (0.45, 0.9),
@@ -177,14 +177,14 @@ def _fast_timers(knobs: Knobs) -> None:
 
 
 def one_by_one(knobs: Knobs) -> None:
-    """Logs that differ are brought together one batch at a time."""
+    """Diverged logs are repaired one batch at a time."""
     slow_disks(knobs)
     knobs.options |= {"max_append_bytes": 1, "max_batch_bytes": 300, "max_uncommitted_bytes": 64 << 20}
     knobs.burst_every, knobs.burst, knobs.think = 0.5, 10, 0.05
 
 
 def narrow_windows(knobs: Knobs) -> None:
-    """One append to each follower at a time, and much of what is said gets lost."""
+    """Only one append to each follower is in flight, and many messages are lost."""
     three_members(knobs)
     knobs.options |= {"max_inflight_messages": 1, "max_uncommitted_bytes": 64 << 20}
     knobs.crash_every = knobs.partition_every = knobs.pause_every = knobs.clog_every = NEVER
@@ -207,14 +207,14 @@ def paused_members(knobs: Knobs) -> None:
 
 
 def snapshots(knobs: Knobs) -> None:
-    """Taken all the time, slow to write, and often overtaken by the log."""
+    """Snapshots are frequent, slow to write, and often overtaken by the log."""
     knobs.options["snapshot_entries"], knobs.hardware.snapshot_time = 6, 1.0
     knobs.think, knobs.conditions.hold = 0.05, True
     knobs.partition_every, knobs.kill_new_leader, knobs.crash_every = 0.7, 0.7, 3.0
 
 
 def pulled_snapshots(knobs: Knobs) -> None:
-    """Members are often so far behind that only a snapshot helps, and soon after lose power."""
+    """Members often lag so far that they need a snapshot, and lose power soon afterwards."""
     three_members(knobs)
     knobs.options |= {"snapshot_entries": 6, "snapshot_chunk_bytes": 400, "history_revisions": 40}
     knobs.hardware.snapshot_time, knobs.hardware.sync_time = 0.05, 0.01
@@ -228,13 +228,13 @@ def pulled_snapshots_get_lost(knobs: Knobs) -> None:
 
 
 def pulled_snapshots_in_one_segment(knobs: Knobs) -> None:
-    """So that no segment is dropped, whose name would be synced with that of the snapshot."""
+    """No segment is dropped, because that would sync the directory, and with it the snapshot's name."""
     pulled_snapshots(knobs)
     knobs.hardware.segment_bytes, knobs.options["snapshot_entries"], knobs.burst = 64 << 10, 20, 20
 
 
 def overtaken_snapshots(knobs: Knobs) -> None:
-    """They take so long to come that the log is there before them."""
+    """Snapshots take so long that the log arrives before them."""
     three_members(knobs)
     _fast_timers(knobs)
     knobs.options |= {"snapshot_entries": 6, "snapshot_chunk_bytes": 4096}
@@ -244,7 +244,7 @@ def overtaken_snapshots(knobs: Knobs) -> None:
 
 
 def late_pieces(knobs: Knobs) -> None:
-    """Pieces of one snapshot arrive while another is pulled."""
+    """Chunks of one snapshot arrive while another is pulled."""
     pulled_snapshots(knobs)
     knobs.options["snapshot_chunk_bytes"], knobs.notice = 100, 0.0
     knobs.conditions.late, knobs.conditions.late_by, knobs.conditions.duplicate = 0.3, 1.0, 0.3
@@ -252,7 +252,7 @@ def late_pieces(knobs: Knobs) -> None:
 
 
 def restarts(knobs: Knobs) -> None:
-    """Members come back at once, and find what was meant for their former selves."""
+    """Members restart immediately, and receive messages that were sent to their previous process."""
     knobs.crash_every, knobs.kill_new_leader, knobs.notice = 0.5, 0.0, 0.0
     knobs.clients, knobs.reads, knobs.think = 6, 12, 0.02
     knobs.conditions.late, knobs.conditions.late_by, knobs.conditions.loss = 0.3, 1.5, 0.0
@@ -268,13 +268,13 @@ def power_cuts(knobs: Knobs) -> None:
 
 
 def power_cuts_at_start(knobs: Knobs) -> None:
-    """Hardly a start is let come to its end."""
+    """Almost every start is interrupted by a crash."""
     power_cuts(knobs)
     knobs.crash_every, knobs.crash_at_start, knobs.chaos = 0.3, 1.0, 10.0
 
 
 def rotting_disks(knobs: Knobs) -> None:
-    """Bits change on one of the disks, which are read again soon after."""
+    """Bits flip on a disk, and a restart reads them soon afterwards."""
     power_cuts(knobs)
     knobs.rot_every, knobs.crash_every, knobs.kill_new_leader, knobs.crash_at_start = 0.4, 0.7, 0.0, 0.0
     knobs.options["snapshot_entries"] = 1 << 30
@@ -296,25 +296,25 @@ def wiped_disks(knobs: Knobs) -> None:
 
 
 def damaged_frames(knobs: Knobs) -> None:
-    """Bits change on the way."""
+    """Bits flip in frames on the network."""
     knobs.conditions.damage, knobs.think, knobs.clients, knobs.value_bytes = 0.05, 0.05, 6, 150
 
 
 def lost_proposals(knobs: Knobs) -> None:
-    """Leaders stay, and much of what they and the others say to each other gets lost."""
+    """The leader is stable, but many messages are lost."""
     narrow_windows(knobs)
     knobs.options["max_inflight_messages"], knobs.burst_every, knobs.burst = 64, 0.1, 10
 
 
 def impatient_callers(knobs: Knobs) -> None:
-    """The leader's disk is slow and takes one write at a time; its callers do not wait for long."""
+    """The leader's disk is slow and takes one write at a time, and callers have short timeouts."""
     three_members(knobs)
     knobs.options |= {"max_uncommitted_bytes": 1, "max_inflight_messages": 64}
     knobs.hardware.sync_time, knobs.client_timeout, knobs.think, knobs.clients = 0.1, 0.1, 0.02, 6
 
 
 def fickle_leaders(knobs: Knobs) -> None:
-    """Leaders change all the time while there is much to write, so that most of it is sent twice."""
+    """Leaders change constantly under heavy load, so that most writes are sent twice."""
     three_members(knobs)
     knobs.partition_every, knobs.kill_new_leader, knobs.crash_every, knobs.transfer_every = 0.7, 0.7, 3.0, 1.0
     knobs.think, knobs.clients, knobs.burst_every, knobs.burst, knobs.client_timeout = 0.02, 6, 0.5, 10, 6.0
@@ -329,7 +329,7 @@ def silent_members(knobs: Knobs) -> None:
 
 
 def watched_snapshots(knobs: Knobs) -> None:
-    """Members that live fall so far behind that they skip what happened; and what is watched changes all the time."""
+    """Running members lag so far that they install snapshots, while the watched keys change constantly."""
     three_members(knobs)
     _fast_timers(knobs)
     knobs.options |= {"snapshot_entries": 6, "snapshot_chunk_bytes": 4096, "history_revisions": 10_000}
@@ -340,7 +340,7 @@ def watched_snapshots(knobs: Knobs) -> None:
 
 
 def moving_watches(knobs: Knobs) -> None:
-    """Watches go on at another member again and again."""
+    """Watches often resume on another member."""
     three_members(knobs)
     knobs.crash_every, knobs.partition_every, knobs.kill_new_leader = 0.5, 1.0, 0.0
     knobs.think, knobs.clients, knobs.burst_every = 0.02, 6, NEVER
@@ -352,7 +352,7 @@ def moving_watches(knobs: Knobs) -> None:
 
 
 def contended_locks(knobs: Knobs) -> None:
-    """Nothing goes wrong but that leaders change; many want few locks, and soon want something else."""
+    """Many clients contend for few locks, and hold them briefly. The faults are mainly leader changes."""
     three_members(knobs)
     knobs.lock_clients, knobs.locks, knobs.lock_think, knobs.lock_hold = 8, 2, 0.05, 0.1
     knobs.crash_every = knobs.pause_every = knobs.clog_every = knobs.stall_every = knobs.jump_every = NEVER
@@ -366,7 +366,7 @@ def semaphores(knobs: Knobs) -> None:
 
 
 def held_locks(knobs: Knobs) -> None:
-    """Some of five, holders or waiters, are cut off or stand still for longer than their sessions last."""
+    """In a group of five, holders and waiters are partitioned or paused for longer than the session TTL."""
     three_members(knobs, 5)
     _fast_timers(knobs)
     knobs.lock_clients, knobs.locks, knobs.lock_think, knobs.lock_hold, knobs.lock_delay = 6, 2, 0.1, 0.3, 0.0
@@ -390,26 +390,26 @@ def revoked_locks(knobs: Knobs) -> None:
 
 
 def delayed_locks(knobs: Knobs) -> None:
-    """And what they lose stays closed for a while."""
+    """Like `held_locks`, with a lock-delay."""
     held_locks(knobs)
     knobs.lock_delay, knobs.options["session_grace"] = 3.0, 45.0
 
 
 def old_leaders_and_locks(knobs: Knobs) -> None:
-    """Leaders hold locks, are cut off, and do not know that others lead."""
+    """Leaders hold locks, are partitioned, and do not know of the new leader."""
     held_locks(knobs)
     knobs.pause_every, knobs.crash_every, knobs.kill_new_leader = NEVER, NEVER, 0.7
     knobs.partition_every, knobs.conditions.hold, knobs.conditions.late, knobs.notice = 0.7, True, 0.05, 0.0
 
 
 def late_acknowledgements(knobs: Knobs) -> None:
-    """Nothing is late but the acknowledgements of renewals."""
+    """Like `held_locks`, with delayed acknowledgements of renewals."""
     held_locks(knobs)
     knobs.acknowledgements_late, knobs.conditions.loss = 0.7, 0.0
 
 
 def locks_in_snapshots(knobs: Knobs) -> None:
-    """Members live, and are so far behind that a snapshot takes them past what was granted and lost; then they lead."""
+    """Running members lag so far that a snapshot skips grants and lost holds. They then become the leader."""
     delayed_locks(knobs)
     knobs.options |= {"snapshot_entries": 6, "snapshot_chunk_bytes": 4096}
     knobs.hardware.snapshot_time, knobs.hardware.sync_time = 0.0, 0.0
@@ -431,20 +431,20 @@ def changing_members(knobs: Knobs) -> None:
 
 
 def quickly_changing_members(knobs: Knobs) -> None:
-    """And nothing else goes wrong, so that much of it is carried out."""
+    """Like `changing_members`, without crashes and partitions, so that many changes complete."""
     changing_members(knobs)
     knobs.kill_new_leader, knobs.crash_every, knobs.partition_every, knobs.change_every = 0.0, NEVER, NEVER, 0.25
 
 
 def cut_off_changes(knobs: Knobs) -> None:
-    """What is begun is often not heard by many."""
+    """Partitions often keep a new membership from reaching most members."""
     changing_members(knobs)
     knobs.kill_new_leader, knobs.partition_every, knobs.crash_every, knobs.change_every = 0.7, 0.7, NEVER, 0.25
     knobs.conditions.hold = True
 
 
 def slow_joiners(knobs: Knobs) -> None:
-    """Whoever is new has much to read, and is often cut off."""
+    """New members have a long log to catch up on, and are often partitioned."""
     changing_members(knobs)
     knobs.options |= {"max_append_bytes": 1, "max_inflight_messages": 1, "max_batch_bytes": 300}
     knobs.think, knobs.clients, knobs.burst_every, knobs.burst = 0.02, 6, 0.3, 20
@@ -452,6 +452,6 @@ def slow_joiners(knobs: Knobs) -> None:
 
 
 def bootstrap_expects_all(knobs: Knobs) -> None:
-    """Told to wait for all; disks are lost before all have met."""
+    """The bootstrap waits for all initial members, and disks are wiped before it completes."""
     changing_members(knobs)
     knobs.expect, knobs.wipe_every, knobs.chaos, knobs.partition_every = knobs.members, 0.5, 5.0, 0.5

@@ -11,7 +11,7 @@ from coord.testing.process import SimProcess
 
 @dataclass(eq=False)
 class Order:
-    """One change, as asked for at one member."""
+    """A membership change that was requested through one member."""
 
     kind: str
     name: str
@@ -19,20 +19,21 @@ class Order:
     address: str = ""
     learner: bool = False
     force: bool = False
-    #: Where the member is to be at home from then on; with a new disk, if there is one.
+    #: The member's place after the change, and whether an existing disk there is replaced by an empty one.
     place: str = ""
     fresh: bool = True
-    #: Nobody starts, stops or loses anything because it was carried out.
+    #: If true, the operator starts, stops and wipes nothing after the change has committed.
     only: bool = False
     request: MembershipRequest | None = None
-    #: It was answered; why it was not carried out, or "".
+    #: Whether the order was answered, and why it was refused, or "".
     answered: bool = False
     refused: str = ""
-    #: The index that carried it out.
+    #: The log index at which the change was made.
     made_at: int = 0
-    #: Others who may just as well have asked for what was made then.
+    #: Other orders that requested the same change, and may have caused it instead.
     others: list[Order] = field(default_factory=list)
-    #: The newest membership it was asked for on; and the newest that its member knew to be committed when it was given.
+    #: The index of the newest membership that the request was based on, and of the newest that its member knew to be
+    #: committed when the order was given.
     expected: int = -1
     since: int = 0
 

@@ -49,7 +49,7 @@ from coord._member.replica import Replica
 from coord._member.snapshots import Snapshots
 from support.rewrite import Edit, rewritten
 
-#: (name, where, function, the statement it stands before).
+#: (name, module or class, function, the statement before which the probe is inserted).
 _PLACES: list[tuple[str, Any, str, str]] = [
     # Elections.
     (
@@ -134,7 +134,7 @@ _PLACES: list[tuple[str, Any, str, str]] = [
     ("a candidate's own vote counts once it is durable", Core, "persisted", "election.count_vote("),
     ("a new leader takes over reads it had forwarded", leader, "lead", "leading.reads.add("),
     ("a log begins before its snapshot", initial_state, "log_of", "return RaftLog(base, 0"),
-    # Handing over.
+    # Leadership transfer.
     ("a handing over is given up", leadership_transfer, "tick", "abort(core, leading, f"),
     ("a handing over is refused", leadership_transfer, "on_transfer_refused", "abort(core, leading, f"),
     (
@@ -334,7 +334,7 @@ def _edit(place: tuple[str, Any, str, str]) -> Edit:
 
 @contextmanager
 def watched() -> Iterator[dict[str, int]]:
-    """Within this context, how often each probe was passed; all are there from the start."""
+    """Insert the probes, and yield a dict that counts the hits of each probe, starting at 0."""
     passed = dict.fromkeys(PROBES, 0)
 
     def mark(name: str) -> None:

@@ -37,9 +37,9 @@ from simulated.simulation.truth import Truth
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
-#: A request, an answer to one, bytes, or word to a stranger: they promise nothing.
+#: These messages promise nothing about the sender's disk.
 _HARMLESS = (Propose, Keepalive, SnapshotChunk, Unknown, Introduction, ChangeRequest, ChangeResponse)
-#: Only who leads says these.
+#: Only a leader sends these messages.
 _LEADERS_WORDS = (Append, Heartbeat, LeaderPersisted, SnapshotOffer, KeepaliveResponse)
 
 
@@ -47,9 +47,9 @@ class Promises:
     def __init__(self, sim: GroupSimulation, truth: Truth) -> None:
         self._sim = sim
         self._truth = truth
-        #: (term, candidate's name) to all disks whose members said they would vote for it.
+        #: By (term, candidate's name): the disks whose members granted their pre-vote.
         self._would_vote: dict[tuple[int, str], set[int]] = {}
-        #: The highest term that the member of each disk has told anybody.
+        #: The highest term that each disk's member has sent.
         self._told: dict[int, int] = {}
 
     def sending(self, process: SimProcess, to: str, message: AnyMessage) -> None:
@@ -87,7 +87,7 @@ class Promises:
         if isinstance(message, _LEADERS_WORDS):
             leader = self._truth.leaders.get(message.term)
             self._truth.require(leader == own, f"{kind.__name__} of term {message.term}, which another leads", process)
-        # A pre-vote speaks of another term.
+        # A pre-vote carries a future term.
         if kind in _HARMLESS or getattr(message, "pre", False):
             return
         self._truth.require(
@@ -110,7 +110,7 @@ class Promises:
             candidate = name
             core = process.replica.core
             if (core.role, core.term) == (CANDIDATE, message.term):
-                # Else it waited for the disk too long, and is no candidate any more.
+                # Otherwise the request waited for the disk for so long that the campaign is over.
                 self._may_stand(process, message)
         else:
             assert isinstance(message, VoteResponse)
@@ -156,7 +156,7 @@ class Promises:
             )
 
     def _on_acknowledgement(self, process: SimProcess, index: int, term: int) -> None:
-        """P2: on disk, and the same as the leader's."""
+        """P2: an acknowledged entry is on disk, and matches the leader's entry."""
         truth, view = self._truth, self._sim.disks[process.name].view
         on_disk = view.term_at(index)
         in_snapshot = index <= snapshot_of(process)
@@ -180,7 +180,7 @@ class Promises:
         )
 
     def _on_verified(self, process: SimProcess, index: int) -> None:
-        """A heartbeat is answered with how far the logs agree: no durability, but the truth."""
+        """Check that the logs match up to the index in a heartbeat response. The entries need not be durable."""
         leader = self._sim.leader_of(process.replica.core.term)
         if leader is None:
             return

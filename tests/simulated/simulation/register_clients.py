@@ -11,7 +11,7 @@ from coord._consensus.paxos.operations import ANY, COLLECT, GET, INCREMENT, OK, 
 from coord.testing.random_streams import stream
 from simulated.paxos.checker import RecordedCall, check
 
-#: So few calls on each key that all their orders can be searched.
+#: Few enough that the checker can search all their orders.
 _CALLS_PER_KEY = 10
 
 
@@ -20,10 +20,13 @@ def _newest_roster(sim):
 
 
 def has_lost_acceptors(sim):
-    """Faults spare a majority of the voters. While the acceptors change to those, the old ones may lose theirs for
-    good. Then the registers stand still, and members are replaced only by force, as docs/advanced/registers.md says."""
+    """Return whether a change of acceptors is stuck because the old acceptors have permanently lost their majority.
+
+    Faults spare only a majority of the voters, which are the new acceptors. Registers are then unavailable, and members
+    can be replaced only by force, as docs/advanced/registers.md describes.
+    """
     roster = _newest_roster(sim)
-    # One that was replaced may still run, but the group refuses its frames.
+    # A replaced member may still run, but the group rejects its frames.
     running = {process.replica.identity.incarnation for process in sim.healthy()}
     left = [seat.number for seat in roster.seats if seat.incarnation in running]
     return bool(roster.incoming) and not is_majority(left, roster.acceptors)

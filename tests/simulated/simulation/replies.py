@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
 _LIMITS = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
-#: The commands of locks, by number.
+#: The lock commands, by opcode.
 _OF_LOCKS = {48: "acquire", 49: "release", 50: "cancel", 51: "set_value", 52: "downgrade"}
 _OF_LOCKS |= {55: "cache", 56: "uncache", 57: "recall", 58: "revoke"}
 _OK, _SESSION_ENDED, _STALE = 0, 2, 3
@@ -31,16 +31,16 @@ class Replies:
         self._sim = sim
         self._truth = truth
         self._model = Reference(dict(zip(_LIMITS, Limits().row(), strict=True)))
-        #: (session, sequence), in the order in which each was first applied: first in, first out for each session.
+        #: The highest sequence number applied in each session. A session's commands must apply in order.
         self._newest: dict[int, int] = {}
-        #: What nobody may ever see applied: (session, sequence) of what its caller was told never happens.
+        #: (session, sequence) of the commands that were reported as failed. They must never be applied.
         self.withdrawn: set[tuple[int, int]] = set()
-        #: What its caller gave up after it was sent: it may yet happen, also after what was sent later.
+        #: Commands that their caller abandoned after they were sent. They may still apply, even after later commands.
         self.doubtful: set[tuple[int, int]] = set()
         truth.on_entry.append(self._on_entry)
 
     def session_in(self, payload: bytes) -> int:
-        """The session an expiry is about."""
+        """Return the session that an expiry command refers to."""
         session: int = msgpack.unpackb(payload)[1]
         return session
 
@@ -69,13 +69,13 @@ class Replies:
             self._truth.fail(f"first in, first out: {command} is first done at {index}, after number {newest}")
 
     def _first(self, session: int, sequence: int) -> bool:
-        """Is the newest reply to it also the first?"""
+        """Return whether the command has been applied only once so far."""
         return len(self._truth.replies[session, sequence]) == 1
 
     def settling(self, process: SimProcess, sequence: int, reply: Any) -> None:
-        """S2: exactly once, whichever copy, whoever leads."""
+        """S2: a caller gets a reply that its command really produced, whichever copy was applied under any leader."""
         if reply[0] == _SESSION_ENDED:
-            # No answer: of a session that was given up in this very batch, perhaps.
+            # Not a real reply. The session may have been given up in this same batch.
             return
         numbering = process.replica.numbering
         session = numbering.session
@@ -88,7 +88,7 @@ class Replies:
             )
 
     def check_end(self) -> None:
-        """The state, not only the replies."""
+        """Compare the final state with the model's state."""
         machine, model = self._truth.machine, self._model
         found = {key: row[:6] for key, row in machine.store.view()[1].items()}
         revision = model.changes[-1][0] if model.changes else 0
@@ -109,7 +109,7 @@ class Replies:
 
 
 def as_told(command: tuple[Any, ...]) -> tuple[Any, ...] | None:
-    """A command as the model takes it; None for what changes nothing."""
+    """Convert a command to the model's format. Return None for a command that changes nothing."""
     number, *fields = command
     if number == 1:
         return ("open", *fields)

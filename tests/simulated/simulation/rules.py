@@ -37,13 +37,13 @@ from simulated.simulation.truth import Truth
 if TYPE_CHECKING:
     from simulated.simulation.simulator import GroupSimulation
 
-#: So many of a member's streams a leader must know apart; a later one may push out the oldest.
+#: How many proposal streams of one member a leader must remember. A new stream may evict the oldest.
 _STREAMS_REMEMBERED = 4
 _FROM_LEADERS = (Append, Heartbeat, SnapshotOffer)
-#: How the command that ends somebody else's session begins.
+#: The first bytes of the command that expires a session.
 _EXPIRE = b"\x93\x02"
 _NANOSECONDS = 1_000_000_000
-#: Seconds: what is lost where clocks are converted.
+#: The rounding error of converting between clocks, in seconds.
 _ROUNDING = 1e-5
 
 
@@ -57,7 +57,7 @@ class FlooredRead(Read):
 
 
 class Seen:
-    """A member as it was when last looked at."""
+    """A member's state at the last check."""
 
     __slots__ = ("applied", "commit", "config", "last", "role", "term", "vote")
 
@@ -78,27 +78,29 @@ class Rules:
         #: (first index, term) to (the batch's bytes, term of the entry before it).
         self._appended: dict[tuple[int, int], tuple[bytes, int | None]] = {}
         self._seen: dict[str, Seen] = {}
-        #: When each member, by its clock, last followed somebody, or might have before it started.
+        #: When each member last followed a leader, by its own clock. A start counts, because it may have followed
+        #: before.
         self._followed: dict[str, float] = {}
-        #: (term, sender): of its newest streams of proposals, how many entries the leader has taken.
+        #: By (term, sender): how many entries the leader has accepted from each of the sender's newest proposal
+        #: streams.
         self._taken: dict[tuple[int, str], dict[int, int]] = {}
-        #: Before the present step: end of log, term, vote, and what a leader thought of the sender.
+        #: Before the current step: the last term and index of the log, the term, the vote, and the sender's progress.
         self._before: tuple[int, int, int, str, tuple[int, int]] = (0, 0, 0, "", (0, 0))
         #: (term, incarnation): when that disk's member last followed that term's leader, in the simulation's time.
         self._followed_in: dict[tuple[int, int], float] = {}
-        #: (place, name of a follower): how much its leader was last seen to count on.
+        #: By (leader's place, follower's name): the term and the match index at the last check.
         self._matches: dict[tuple[str, str], tuple[int, int]] = {}
         #: (leader, session, renewal number): when the leader received it, by its own clock and in simulated time.
         self._renewals: dict[tuple[str, int, int], tuple[float, float]] = {}
-        #: (leader, session): when the newest renewal arrived that was acknowledged, by the leader's clock; and since
-        #: when each leads.
+        #: By (leader, session): when the newest acknowledged renewal arrived, by the leader's clock. `_leads_since` has
+        #: the time of each leader's election.
         self._renewed: dict[tuple[str, int], float] = {}
         self._leads_since: dict[str, float] = {}
-        #: (term, session): its end was proposed in that term.
+        #: (term, session) of every proposed session expiry.
         self._ending: set[tuple[int, int]] = set()
 
     # -----------------------------------------------------------------------------------------------------------------
-    # A start.
+    # Process starts.
 
     def started(self, process: SimProcess) -> None:
         core = process.replica.core
@@ -114,7 +116,7 @@ class Rules:
         self._configs.forget(process)
         self.members.started(process)
         self._seen[process.name] = Seen(core, self._configs.of(process)[0])
-        # One that knew no term has answered nobody.
+        # A member that starts in term 0 has never answered a leader.
         self._followed[process.name] = process.local() if core.term else float("-inf")
 
     def _same_state(self, process: SimProcess) -> None:
@@ -132,11 +134,11 @@ class Rules:
             self._counts_vote(process, message)
         elif type(message) is Keepalive:
             key = process.name, message.session, message.number
-            # The first copy counts: what was acknowledged is that its owner lived then.
+            # The first copy counts, because the acknowledgement only confirms that the owner was alive at that time.
             self._renewals.setdefault(key, (process.local(), self._sim.timeline.now))
 
     def _counts_vote(self, process: SimProcess, message: VoteResponse) -> None:
-        """P1: a disk has one vote in a term, for one disk; whatever names these go by."""
+        """P1: in each term, a disk votes for at most one disk, regardless of member names."""
         core, voter = process.replica.core, process.current_sender
         assert voter is not None
         if core.role != CANDIDATE or message.term != core.term:
@@ -179,14 +181,14 @@ class Rules:
         self.after_input(process)
 
     def _no_promise_broken(self, process: SimProcess) -> None:
-        """Pitfall 32: a lease is a promise of every follower to elect nobody else for the shortest timeout."""
+        """Pitfall 32: a lease relies on every follower not voting for the shortest election timeout."""
         settings = process.replica.core.settings
         if settings.lease_reads:
             silence = process.local() - self._followed[process.name]
             self._require(silence >= settings.election_timeout[0], f"votes {silence:.3f} after it followed", process)
 
     def _took(self, process: SimProcess, sender: str, message: Propose, last_index: int) -> None:
-        """A leader takes a member's entries in order, without a gap, and none twice within a stream it remembers."""
+        """Check that a leader appends a member's proposals in order, with no gap or duplicate in a known stream."""
         core = process.replica.core
         streams = self._taken.setdefault((core.term, sender), {})
         taken = streams.get(message.stream, 0)
@@ -236,7 +238,7 @@ class Rules:
             self._require(core.role != LEADER, "I2: a leader takes back what it appended", process)
             index = persist.truncate_from
             held = view.term_at(index)
-            # Who has slept may still obey a leader that others have long deposed, and have committed this without it.
+            # A member that was paused may still follow a deposed leader, while the others have committed this entry.
             obeyed = persist.batches[0].term if persist.batches else core.term
             if held is not None and index <= self._truth.golden_before(obeyed):
                 self._require(
@@ -267,8 +269,7 @@ class Rules:
                     self._expires(process, payload)
 
     def _expires(self, process: SimProcess, payload: bytes) -> None:
-        """S1: a leader ends a session only when it has led, and acknowledged no renewal that reached it, for a whole
-        ttl."""
+        """S1: a leader expires a session only after a full TTL in which it led and acknowledged no renewal."""
         session = process.replica.machine.sessions.get(self._sim.replies.session_in(payload))
         if session is None:
             return
@@ -286,8 +287,10 @@ class Rules:
         self._ending.add((process.replica.core.term, session.id))
 
     def acknowledges(self, process: SimProcess, message: KeepaliveResponse) -> None:
-        """S6: what the owner of a session may rely on for a whole ttl. Another leader may have been elected; an end of
-        the session may be on its way, this leader's own or one that an older leader left behind."""
+        """S6: check the acknowledgement of a renewal, which the session's owner will rely on for a full TTL.
+
+        Another leader may have been elected. An expiry may be in flight, proposed by this leader or by an earlier one.
+        """
         if not message.alive:
             return
         core, session = process.replica.core, message.session
@@ -297,7 +300,7 @@ class Rules:
         self._renewed[process.name, session] = max(local, self._renewed.get((process.name, session), local))
 
     def lease_confirmed(self, process: SimProcess, session: int, sent: float) -> None:
-        """S6: a leader's own session is renewed like any other; by what it `sent`, by its clock, while it led."""
+        """S6: check the leader's own session too, if it `sent` the renewal (by its clock) while it led."""
         if process.replica.core.role == LEADER and sent > self._leads_since[process.name]:
             self._acknowledged(process, session, self._sim.time_of(process.name, sent) - _ROUNDING)
 
@@ -312,7 +315,7 @@ class Rules:
             process,
         )
         if core.settings.lease_reads:
-            # By its lease nobody can be elected yet, which is as good.
+            # The leader's lease rules out another election, which is just as safe.
             since = min(since, self._sim.timeline.now - core.settings.election_timeout[0] / max(self._sim.knobs.rates))
         self._require(
             self._was_followed(core.term, since),
@@ -321,8 +324,10 @@ class Rules:
         )
 
     def _was_followed(self, term: int, since: float) -> bool:
-        """Have enough followed the leader of `term`, itself included, at `since` or later? Whatever answers were on
-        their way before prove nothing (pitfall 31)."""
+        """Return whether a quorum, counting the leader, has followed the leader of `term` at `since` or later.
+
+        Responses that were already in flight prove nothing (pitfall 31).
+        """
         leader, followed_in = self._truth.leaders.get(term), self._followed_in
 
         def follows(name: str, record: MemberRecord) -> bool:
@@ -396,14 +401,14 @@ class Rules:
                 self._check_match(process, name, progress.match)
 
     def _check_match(self, process: SimProcess, name: str, match: int) -> None:
-        """R2: a leader counts on what the member, the very disk it is known by, has at least once had."""
+        """R2: the disk that identifies the follower holds, or once held, the entry at the leader's match index."""
         core = process.replica.core
         record, term = core.membership.members.get(name), core.log.term_at(match)
         if record is None or not record.incarnation or not match or term is None:
             return
         place = self._sim.place_of(record.incarnation)
         if place is not None and self._sim.disks[place].view.hard_state.term > core.term:
-            return  # it had it when it said so, and has dropped it for a newer leader since
+            return  # it had the entry when it acknowledged it, and has since truncated it for a newer leader
         self._require(
             self._sim.holds(record.incarnation, match, term),
             f"R2: counts on {name} for {match}/{term}, which its disk {record.incarnation:016x} does not hold",
@@ -443,8 +448,8 @@ class Rules:
         )
         self._configs.leads_with(process)
         self._no_lease_of_another(process)
-        # I4. Not "all committed so far": votes may be late, and an older leader may commit meanwhile. What was
-        # committed in an older term is here.
+        # I4: the leader has every entry that was committed in an older term. It need not have all entries committed so
+        # far, because its votes may arrive late, and another leader may commit in the meantime.
         index = truth.golden_before(core.term)
         if index > core.log.base:
             self._require(
@@ -454,8 +459,10 @@ class Rules:
             )
 
     def _no_lease_of_another(self, process: SimProcess) -> None:
-        """Lease exclusivity: while a leader may answer reads alone, nobody is elected in a newer term. One that finds
-        late votes of an older term leads nobody."""
+        """Check that no leader of a newer term is elected while another leader's lease is valid.
+
+        An election in an older term, won by late votes, is harmless, because that leader has no followers.
+        """
         for other in self._sim.alive():
             core = other.replica.core
             if other is not process and core.role == LEADER and core.term < process.replica.core.term:
@@ -470,7 +477,7 @@ class Rules:
 
     def _committed(self, process: SimProcess) -> None:
         core, seen = process.replica.core, self._seen[process.name]
-        # A leader that commits its own removal may be none any more.
+        # A leader that commits its own removal may have stepped down already.
         if core.role == LEADER or (seen.role == LEADER and seen.term == core.term):
             self._rule_of_commit(process)
             self._agrees(process, min(core.commit, self._truth.committed))
@@ -493,7 +500,7 @@ class Rules:
         sim, index = self._sim, core.commit
         configs = self._configs.in_log(process)
         known = max(at for at, _ in configs if at <= index or at == configs[0][0])
-        # Another one may have come into force in this very step, before that or after.
+        # Another membership may have taken effect in this same step, before or after the commit.
         first = max(known, min(self._seen[process.name].config, configs[-1][0]))
 
         def has_it(name: str, record: MemberRecord) -> bool:
@@ -536,14 +543,14 @@ class Rules:
             )
 
     def applied(self, process: SimProcess, batch: Batch) -> None:
-        """I5, I7: everybody goes through the same states."""
+        """I5, I7: all members go through the same states."""
         machine = process.replica.machine
         self._require(
             self._truth.hashes.get(batch.last) == machine.state_hash, f"I7: another state after {batch!r}", process
         )
 
     def installed(self, process: SimProcess, command: InstallSnapshot) -> None:
-        """I8."""
+        """I8: after installing a snapshot, the member's state and the snapshot's term match the committed log."""
         self._truth.note("snapshot installed")
         if process.failure is not None:
             return
@@ -572,7 +579,7 @@ class Rules:
             index >= read.floor, f"R5: read at {index}, {read.floor} was committed before it was asked for", process
         )
         leads, leases = core.role == LEADER, core.settings.lease_reads
-        # A follower may have left that leader within this very iteration: then any leader will do.
+        # A follower may have left its leader in this same iteration, so accept any recent leader.
         terms = (
             [core.term]
             if leads
@@ -580,7 +587,7 @@ class Rules:
         )
         confirmed = any(self._was_followed(term, read.invoked) for term in terms)
         if leads and leases and not confirmed:
-            # By its lease: a majority has promised not to elect anybody yet. Each counts by its own clock.
+            # With a lease, a majority has promised not to vote yet. Each voter measures that time by its own clock.
             timeout = core.settings.election_timeout[0] / max(self._sim.knobs.rates)
             confirmed = self._was_followed(core.term, self._sim.timeline.now - timeout)
             truth.note("read answered within a lease")
@@ -589,7 +596,7 @@ class Rules:
         truth.note("read answered by its leader" if leads else "read answered to a follower")
 
     def answered(self, process: SimProcess, read: FlooredRead) -> None:
-        """The caller is told that the local state is new enough."""
+        """Check that the local state is new enough when the caller is allowed to read it."""
         index = process.replica.machine.applied_index
         self._require(
             index >= read.floor, f"R5: a caller reads at {index}, {read.floor} was committed when it asked", process

@@ -12,7 +12,7 @@ from simulated.simulation.case import Case
 from simulated.simulation.probes import PROBES, watched
 from simulated.simulation.simulator import GroupSimulation
 
-#: Seeds one process runs before it reports.
+#: The number of seeds that a process runs before it reports.
 _CHUNK = 25
 
 
@@ -25,19 +25,19 @@ class Failure:
 
 @dataclass
 class Totals:
-    """Of many simulations: so that one sees what was tried, not only that nothing was found."""
+    """Statistics of many simulations. They show what was tested, even if nothing failed."""
 
     seeds: int = 0
     events: int = 0
-    #: Simulated.
+    #: Simulated time.
     seconds: float = 0.0
-    #: Of one core, while they ran.
+    #: The CPU time of the runs.
     cpu_seconds: float = 0.0
     messages: int = 0
     crashes: int = 0
     committed: int = 0
     operations: int = 0
-    #: Faults by kind, rare things seen by the checkers, and probes passed.
+    #: Counts of faults by kind, of rare events that the checkers saw, and of probe hits.
     faults: dict[str, int] = field(default_factory=dict)
     seen: dict[str, int] = field(default_factory=dict)
     probes: dict[str, int] = field(default_factory=lambda: dict.fromkeys(PROBES, 0))
@@ -92,7 +92,7 @@ def _listed(counts: dict[str, int]) -> str:
 
 
 def run_chunk(seeds: Iterable[int]) -> Totals:
-    """These seeds, whatever each comes to; in a process of its own, or here."""
+    """Run the seeds and collect their failures without raising. This may run in a worker process."""
     logging.disable(logging.CRITICAL)
     totals = Totals()
     began = time.process_time()
@@ -116,7 +116,7 @@ def run_chunk(seeds: Iterable[int]) -> Totals:
 
 
 def run_seeds(first: int, count: int, jobs: int) -> Iterator[Totals]:
-    """Totals of one chunk after the other, as they come."""
+    """Yield the totals of each chunk of seeds, in order."""
     chunks = [range(start, min(start + _CHUNK, first + count)) for start in range(first, first + count, _CHUNK)]
     if jobs <= 1:
         yield from map(run_chunk, chunks)

@@ -42,7 +42,7 @@ from simulated.simulation.rules import FlooredRead
 from simulated.simulation.simulator import GroupSimulation
 
 NAMES = {name: f"ipc://{name}" for name in "abc"}
-#: No scenario takes half as many: one in which more happens never ends.
+#: More than twice the events of any scenario. A scenario that exceeds this is in an endless loop.
 _EVENTS_MAX = 20_000
 
 
@@ -70,10 +70,10 @@ def persists(told: list[Command]) -> list[Persist]:
 
 
 def until(sim: GroupSimulation, holds: Callable[[], object], what: str, seconds: float = 60.0) -> None:
-    """Let one thing happen after the other until it holds."""
+    """Run the simulation until `holds()` is true. Raise AssertionError if that takes more than `seconds`."""
     sim.run_until(lambda: holds() or sim.timeline.count > _EVENTS_MAX, sim.timeline.now + seconds)
     if not holds():
-        raise AssertionError(f"it never came to this: {what}")
+        raise AssertionError(f"timed out waiting until {what}")
 
 
 def let_pass(sim: GroupSimulation, seconds: float) -> None:
@@ -81,7 +81,7 @@ def let_pass(sim: GroupSimulation, seconds: float) -> None:
 
 
 def leader_of(sim: GroupSimulation, *, newer_than: int = 0) -> SimProcess:
-    """Wait until somebody leads a newer term and has committed in it."""
+    """Return the leader of a term after `newer_than`, once it has committed an entry in that term."""
 
     def leading() -> list[SimProcess]:
         cores = [(process, process.replica.core) for process in sim.alive()]
@@ -92,7 +92,7 @@ def leader_of(sim: GroupSimulation, *, newer_than: int = 0) -> SimProcess:
 
 
 def read(sim: GroupSimulation, process: SimProcess) -> list[Any]:
-    """Where the answer to a linearizable read that begins now will be."""
+    """Start a linearizable read, and return a list to which its answer will be appended."""
     answers: list[Any] = []
 
     def done(answer: Any) -> None:
@@ -106,15 +106,18 @@ def read(sim: GroupSimulation, process: SimProcess) -> list[Any]:
 
 
 def come_and_gone(seed: int) -> None:
-    """A leader's entries, and the next leader's, which replace some of them, are found in the inbox together. The disk
-    was never asked to keep the first ones, so it must not be asked to drop them: it would take that for corruption."""
+    """A follower receives entries, and the next leader's conflicting entries, in the same iteration.
+
+    The replaced entries were never written, so the disk must not be asked to truncate them. It would treat that as
+    corruption.
+    """
     core, view = follower(), DurableState()
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1), batch(2, 1), batch(3, 1)]))
     core.step(1.0, "b", 2, Append(2, 1, 1, 0, 1, [batch(2, 2)]))
     (persist,) = persists(core.take())
     view.apply(persist)
     assert [(kept.first, kept.term) for kept in view.batches] == [(1, 1), (2, 2)]
-    # What the disk was asked to keep, it must be told to drop, however late in the iteration.
+    # Entries that were written must be truncated on disk, even if the conflict comes late in the iteration.
     core.step(1.1, "a", 1, Append(3, 2, 2, 0, 1, [batch(3, 3), batch(4, 3)]))
     core.step(1.1, "b", 2, Append(4, 3, 3, 0, 1, [batch(4, 4)]))
     core.step(1.1, "a", 1, Append(5, 1, 1, 0, 1, [batch(2, 5)]))
@@ -124,22 +127,27 @@ def come_and_gone(seed: int) -> None:
 
 
 def a_sync_overtaken_by_a_truncation(seed: int) -> None:
-    """The disk is done with what a newer leader has replaced meanwhile, and not yet with what took its place. The
-    simulated disks do both at once, so this is told to the core."""
+    """A sync completes for entries that a newer leader has replaced, while their replacements are not durable yet.
+
+    The simulated disks complete both writes together, so this scenario drives the core directly.
+    """
     core = follower()
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1), batch(2, 1)]))
     (first,) = persists(core.take())
     core.step(1.1, "b", 2, Append(2, 0, 0, 0, 1, [batch(1, 2), batch(2, 2)]))
     (second,) = persists(core.take())
     core.persisted(1.2, first.seq)
-    assert core.log.persisted == 0, "it counts on what the disk does not have yet"
+    assert core.log.persisted == 0, "entries count as durable before their sync"
     core.persisted(1.3, second.seq)
     assert core.log.persisted == 2
 
 
 def a_damaged_member_promises_nothing(seed: int) -> None:
-    """What it forgot may be a newer term, a vote, an entry. Its word would let an older leader commit, or confirm
-    reads; its vote would elect one that lacks what was committed."""
+    """A member with a damaged log neither acknowledges nor votes.
+
+    It may have lost a newer term, a vote or an entry. Its acknowledgements would let an old leader commit or confirm
+    reads, and its vote could elect a leader that lacks committed entries.
+    """
     core = follower(damage="entry 3 is corrupt")
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1)]))
     core.step(1.0, "a", 1, Heartbeat(1, 0, 2))
@@ -154,8 +162,11 @@ def a_damaged_member_promises_nothing(seed: int) -> None:
 
 
 def longest_log_in_the_oldest_term(seed: int) -> None:
-    """A leader that was cut off has the longest log and has not heard of the newer term, in which nothing was ever
-    written; the only other live member has, and cannot win. It must learn the term from the responses (pitfall 9)."""
+    """A partitioned leader has the longest log, and misses a newer term in which nothing was written.
+
+    The only other live member knows that term but cannot win. The old leader must learn the term from the vote
+    responses (pitfall 9).
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.01))
     old = leader_of(sim)
     others = [name for name in sim.names if name != old.name]
@@ -172,7 +183,7 @@ def longest_log_in_the_oldest_term(seed: int) -> None:
         until(sim, elected, "another leads")
         sim.stay_dead.update(others)
         for name in others:
-            # Nothing of what the new leader wrote was kept, or arrived.
+            # None of the new leader's entries has become durable or reached another member.
             sim.kill(name, power=True)
         let_pass(sim, 0.1)
     until(sim, lambda: old.replica.core.role != LEADER, "the older leader gives up")
@@ -184,8 +195,11 @@ def longest_log_in_the_oldest_term(seed: int) -> None:
 
 
 def late_word_to_take_over(seed: int) -> None:
-    """The word to take over is late: when it arrives the leader has just given the handing over up. Nobody else has
-    heard of that, so it still wins an election, and the leader must not take its lease for valid (pitfall 32)."""
+    """A TimeoutNow arrives just as the leader aborts the transfer.
+
+    The target does not know of the abort and wins the election, so the old leader must not treat its lease as valid
+    (pitfall 32).
+    """
     sim = GroupSimulation(seed, quiet(lease_reads=True, hold=True))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -208,8 +222,10 @@ def late_word_to_take_over(seed: int) -> None:
 
 
 def rests_without_a_leader(seed: int) -> None:
-    """A member with writes on their way to a leader that is gone must wait for the next, not look for it without pause:
-    its thread would keep the host's interpreter busy for nothing."""
+    """A member whose writes are in flight to a dead leader must wait for the next leader without a busy loop.
+
+    A busy loop would compete with the application for the GIL.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     process = next(other for other in sim.alive() if other is not leader)
@@ -222,7 +238,7 @@ def rests_without_a_leader(seed: int) -> None:
     let_pass(sim, 10)
     before = sim.timeline.count
     let_pass(sim, 60)
-    assert sim.timeline.count - before < 1000, f"{sim.timeline.count - before} events in a minute, all for nothing"
+    assert sim.timeline.count - before < 1000, f"{sim.timeline.count - before} events in an idle minute"
 
 
 def falls_due_in_an_idle_group(seed: int) -> None:
@@ -246,7 +262,7 @@ def falls_due_in_an_idle_group(seed: int) -> None:
 
 
 def a_watch_after_a_restart(seed: int) -> None:
-    """A member starts from a snapshot; a watch that begins before anything is applied is told what is there once."""
+    """A member starts from a snapshot. A watch that starts before any entry is applied gets each existing key once."""
     knobs = quiet()
     knobs.options["snapshot_entries"] = 5
     sim = GroupSimulation(seed, knobs)
@@ -269,8 +285,10 @@ def a_watch_after_a_restart(seed: int) -> None:
 
 
 def power_lost_after_a_lonely_mark(seed: int) -> None:
-    """A mark, never synced, is the last record of a segment; the next segment is begun, and power is lost. What follows
-    must not make the lost mark look like corruption."""
+    """A segment ends with an unsynced mark, the next segment is started, and power is lost.
+
+    The later records must not make the lost mark look like corruption.
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
     leader = leader_of(sim)
     sim.write(leader, 3)
@@ -289,8 +307,10 @@ def power_lost_after_a_lonely_mark(seed: int) -> None:
 
 
 def late_word_when_the_lease_is_back(seed: int) -> None:
-    """The word to take over is so late that the leader has its lease again. It names the end of a log that has grown
-    since, so it means nothing any more (pitfall 32)."""
+    """A TimeoutNow arrives so late that the leader's lease is valid again.
+
+    The log has grown beyond the index in the message, so the target must ignore it (pitfall 32).
+    """
     sim = GroupSimulation(seed, quiet(lease_reads=True))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -306,11 +326,11 @@ def late_word_when_the_lease_is_back(seed: int) -> None:
     until(sim, lambda: follower.log.last_index == core.log.last_index, "the target has the whole log")
     sim.network.send(leader.name, target, encode(leader.replica.identity, target, word))
     let_pass(sim, 1.0)
-    assert core.role == LEADER and not follower.term > core.term, "an old word to take over is obeyed"
+    assert core.role == LEADER and not follower.term > core.term, "a stale TimeoutNow was obeyed"
 
 
 def a_leader_whose_disk_hangs(seed: int) -> None:
-    """Its heartbeats go on, so nobody else can end this: it must let another lead (pitfall 45)."""
+    """The leader keeps sending heartbeats, so no follower campaigns. It must give up leadership itself (pitfall 45)."""
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -320,7 +340,7 @@ def a_leader_whose_disk_hangs(seed: int) -> None:
 
 
 def a_question_gets_lost(seed: int) -> None:
-    """A follower's question for a read never arrives, and nobody there wants to read anything else: it asks again."""
+    """A follower's read request is lost. The follower must retry it, even though no other read follows."""
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -334,8 +354,10 @@ def a_question_gets_lost(seed: int) -> None:
 
 
 def the_membership_changes_one_step_at_a_time(seed: int) -> None:
-    """A leader has heard of one member after the other. It writes down what it learned of the second only when what it
-    learned of the first has committed (pitfall 22)."""
+    """A leader learns the incarnations of two members, one after the other.
+
+    It appends the second membership only after the first has committed (pitfall 22).
+    """
     core = Core(
         "a", 7, RaftSettings(), random.Random(seed), InitialState(membership_of(dict.fromkeys("abcde", ""))), 0.0
     )
@@ -364,9 +386,11 @@ def the_membership_changes_one_step_at_a_time(seed: int) -> None:
 
 
 def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
-    """What a member wrote first has reached the leader, with the opening of its session; it hears of none of it, falls
-    silent until its session is over, and a snapshot takes it past all that. Its callers must be told, and it must be
-    able to write again, though the leader stays the same."""
+    """A member's session is opened, used for a write and expired without the member learning of it.
+
+    A snapshot then skips all those entries. The caller must get an answer, and the member must be able to write again
+    under the same leader.
+    """
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300, "session_ttl": 6.0}
     sim = GroupSimulation(seed, knobs)
@@ -376,14 +400,14 @@ def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
     others = [name for name in sim.names if name != behind]
     sim.stay_dead.add(behind)
     sim.kill(behind, power=False)
-    # Its older session would have to be replaced by name, and it is not going to hear of it.
+    # The member would have to name its old session to replace it, but it will not learn of that session.
     until(sim, lambda: not sim.truth.machine.session_of(behind), "its older session is over")
     sim.stay_dead.discard(behind)
     sim.network.cut([(name, behind) for name in others if name != leader.name])
     sim.revive(behind)
     process = sim.process(behind)
     until(sim, lambda: process.replica.core.leader == leader.name, "it follows")
-    # Asked to open its session, the leader does; the member hears nothing any more.
+    # The leader still opens the member's session, but the member receives nothing more.
     sim.network.cut([(leader.name, behind)])
     replies: list[Any] = []
     process.propose(commands.put, ("k", b"1"), replies.append)
@@ -405,8 +429,11 @@ def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
 
 
 def a_watch_ahead_of_its_member(seed: int) -> None:
-    """Whoever watched elsewhere goes on at a member that is far behind. A snapshot takes that member past a delete of a
-    key it never had, so it has nothing to tell of that; the watch must not go on as if nothing had been missed."""
+    """A watch resumes on a lagging member, which then installs a snapshot.
+
+    The snapshot skips both the put and the delete of a key, so its diff is empty. The watch must fail with `Compacted`
+    instead of silently missing the delete.
+    """
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300}
     sim = GroupSimulation(seed, knobs)
@@ -434,12 +461,15 @@ def a_watch_ahead_of_its_member(seed: int) -> None:
             told.append(change)
     except Compacted:
         return
-    raise AssertionError(f"told {told} and no more, while k is gone")
+    raise AssertionError(f"the watch delivered only {told}, although k was deleted")
 
 
 def refusals_do_not_multiply(seed: int) -> None:
-    """Appends overtake each other on their way to a member that lags, so many are refused. An answer to something older
-    must not begin the next attempt, or each refusal would cost another window of appends."""
+    """Appends to a lagging member are reordered, so many are rejected.
+
+    A response to an older append must not start the next attempt, or each rejection would cost another window of
+    appends.
+    """
     knobs = quiet()
     knobs.conditions.in_order, knobs.conditions.jitter, knobs.conditions.delay = False, 0.05, 0.005
     knobs.options |= {"max_batch_bytes": 300, "max_append_bytes": 300, "max_inflight_messages": 64}

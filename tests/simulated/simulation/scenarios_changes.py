@@ -25,7 +25,7 @@ from simulated.simulation.simulator import GroupSimulation
 
 
 def furnish(sim: GroupSimulation, place: str, name: str, *, known: tuple[str, ...] = ("a", "b", "c")) -> None:
-    """A place for somebody new, who is told where `known` are; nothing runs there yet."""
+    """Set up a place for a new member that knows the addresses of `known`. Do not start the member."""
     peers = {each: address_of(each) for each in known if each != name}
     sim.add_place(place, name, sim.options["a"], StartArguments({**peers, name: address_of(place)}, join=True))
     sim.current_places[name] = place
@@ -55,7 +55,7 @@ def add_voter(sim: GroupSimulation, process: SimProcess, name: str) -> SimProces
 
 
 def out(sim: GroupSimulation, name: str, *, power: bool = False) -> None:
-    """It ends, and is not started again."""
+    """Kill the member, and keep it down."""
     sim.stay_dead.add(name)
     sim.kill(name, power=power)
 
@@ -75,8 +75,10 @@ def others(sim: GroupSimulation, *names: str) -> list[str]:
 
 
 def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
-    """Two leaders after each other are asked for different changes while neither has committed anything: were they to
-    begin them, each could decide without the other (pitfall 22)."""
+    """A new leader must not start a membership change before it has committed an entry.
+
+    Otherwise two successive leaders could start different changes whose quorums do not overlap (pitfall 22).
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.01))
     first = leader_of(sim)
     add_voter(sim, first, "d")
@@ -95,12 +97,14 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     before = core.history.latest_index
     order = ask(sim, second, REMOVE, target, force=True)
     until(sim, lambda: order.answered or core.role != LEADER, "it gives up")
-    assert core.history.latest_index == before, "it changes the members before it has committed anything"
+    assert core.history.latest_index == before, "the leader changed the membership before its first commit"
 
 
 def a_membership_is_taken_back(seed: int) -> None:
-    """A leader that is cut off begins a change that nobody else hears of, and is started anew with that in its log. It
-    goes by it until another leader's log takes it back (pitfall 24)."""
+    """A partitioned leader appends a change that reaches no other member, and restarts.
+
+    It uses that membership until another leader's log rolls it back (pitfall 24).
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -122,7 +126,7 @@ def a_membership_is_taken_back(seed: int) -> None:
 
 
 def a_new_member_from_an_old_snapshot(seed: int) -> None:
-    """The newest snapshot was taken before anybody knew of the member that needs it (pitfall 26)."""
+    """The newest snapshot is older than the addition of the member that needs it (pitfall 26)."""
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 5, "max_batch_bytes": 300}
     sim = GroupSimulation(seed, knobs)
@@ -138,7 +142,10 @@ def a_new_member_from_an_old_snapshot(seed: int) -> None:
 
 
 def one_far_behind_does_not_vote_yet(seed: int) -> None:
-    """A member that is added hears of nothing for a while. Commits do not wait for it (pitfall 27)."""
+    """A new member is partitioned for a while.
+
+    It does not become a voter, so commits do not wait for it (pitfall 27).
+    """
     sim, done = GroupSimulation(seed, quiet()), list[Any]()
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -152,16 +159,16 @@ def one_far_behind_does_not_vote_yet(seed: int) -> None:
     out(sim, others(sim, leader.name, "d")[0])
     sim.write(leader, 30)
     let_pass(sim, 10.0)
-    assert not votes(sim, "d", leader) and not leader.replica.core.membership.outgoing, "nobody heard it, and it votes"
+    assert not votes(sim, "d", leader) and not leader.replica.core.membership.outgoing, "d votes while partitioned"
     leader.propose(commands.put, ("k", b"x"), done.append)
     let_pass(sim, 1.0)
-    assert done, "a write waits for one that does not vote yet"
+    assert done, "a write waits for a member that is not a voter yet"
     sim.network.heal()
     until(sim, lambda: votes(sim, "d", leader), "it votes at last")
 
 
 def the_leader_is_removed_under_load(seed: int) -> None:
-    """It hands over to another before it goes, so nobody waits for a whole election; and it goes (pitfall 28)."""
+    """The leader transfers leadership, so that the group need not wait for an election, and then stops (pitfall 28)."""
     knobs = quiet(sync_time=0.001, notice=0.0)
     knobs.clients, knobs.think, knobs.chaos = 4, 0.02, 5.0
     sim = GroupSimulation(seed, knobs)
@@ -181,7 +188,7 @@ def the_leader_is_removed_under_load(seed: int) -> None:
 
 
 def who_asks_twice_gets_it_once(seed: int) -> None:
-    """Two members ask for the same at once: that a lost disk is replaced. It is, once (pitfall 29)."""
+    """Two members request the replacement of the same lost disk at once. It is replaced only once (pitfall 29)."""
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -219,8 +226,11 @@ def a_lost_disk_is_refused_and_then_replaced(seed: int) -> None:
 
 
 def a_removed_name_comes_back(seed: int) -> None:
-    """A name is removed and added again, with an empty disk. On its way through the log it comes to when that name had
-    a vote, and hears nobody any more: it must not stand (pitfall 47)."""
+    """A member is removed, and added again with an empty disk.
+
+    While it catches up, it reaches a membership in which its name was a voter, and is then partitioned. It must not
+    campaign (pitfall 47).
+    """
     knobs = quiet()
     knobs.options |= {"max_append_bytes": 1, "max_inflight_messages": 1, "max_batch_bytes": 300}
     sim = GroupSimulation(seed, knobs)
@@ -239,15 +249,18 @@ def a_removed_name_comes_back(seed: int) -> None:
     until(sim, lambda: core.commit > 5 or votes(sim, again, leader), "it has begun to read")
     sim.network.cut(between([again], others(sim, again)))
     let_pass(sim, 20.0)
-    assert core.role == FOLLOWER or votes(sim, again, leader), "it stands because its name had a vote"
+    assert core.role == FOLLOWER or votes(sim, again, leader), "it campaigns because its name once had a vote"
     sim.network.heal()
     until(sim, lambda: votes(sim, again, leader), "it votes again")
     until(sim, lambda: has_all(sim, process), "it has everything")
 
 
 def removed_unheard(sim: GroupSimulation, *, snapshots: bool) -> str:
-    """A follower is removed while it is cut off. It runs on, and nobody who hears it again was there: the others have
-    been started anew since, and if there are `snapshots`, their logs do not go back that far."""
+    """Remove a partitioned follower, which keeps running, and return its name.
+
+    The other members then restart, so that none remembers the removal. With `snapshots`, the removal is also compacted
+    out of their logs.
+    """
     leader = leader_of(sim)
     let_pass(sim, 1.0)
     gone = others(sim, leader.name)[0]
@@ -264,8 +277,11 @@ def removed_unheard(sim: GroupSimulation, *, snapshots: bool) -> str:
 
 
 def an_old_directory_runs_on(seed: int) -> None:
-    """A member has not heard of its removal, and its name is added again, elsewhere. It speaks up first, to leaders who
-    were not there: it must not be taken for the new one, or that would be refused forever."""
+    """A member does not know of its removal, and its name is added again at another address.
+
+    The old member contacts the restarted leader first. It must not be taken for the new member, which would then be
+    rejected forever.
+    """
     knobs = quiet(sync_time=0.001)
     if seed % 2:
         knobs.options |= {"snapshot_entries": 5, "max_batch_bytes": 300}
@@ -284,8 +300,10 @@ def an_old_directory_runs_on(seed: int) -> None:
 
 
 def an_old_directory_where_a_new_one_is_awaited(seed: int) -> None:
-    """The same, but what runs on is at the very address where the new member is to be. It is told, and stops itself;
-    with an empty directory it is taken in, and nobody need replace it."""
+    """Like `an_old_directory_runs_on`, but the old member runs at the new member's address.
+
+    It learns of its removal and stops. With an empty directory it then joins, without a replacement.
+    """
     knobs = quiet(sync_time=0.001)
     if seed % 2:
         knobs.options |= {"snapshot_entries": 5, "max_batch_bytes": 300}
@@ -307,8 +325,11 @@ def an_old_directory_where_a_new_one_is_awaited(seed: int) -> None:
 
 
 def a_late_answer_of_one_that_was_removed(seed: int) -> None:
-    """A member is added, removed, and added again elsewhere. Only then its leader gets what the first one answered when
-    it had nothing yet: that is not the word of the second."""
+    """A member is added, removed, and added again elsewhere.
+
+    The leader then receives a late response that the first member sent while its log was empty. It must not attribute
+    that response to the second member.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     first = add_voter(sim, leader, "d")
@@ -324,8 +345,10 @@ def a_late_answer_of_one_that_was_removed(seed: int) -> None:
 
 
 def another_groups_leader_introduces_itself(seed: int) -> None:
-    """A group of the same name, with members of the same names: its leader comes to an address of this one. A member
-    that is of a group does not go over (pitfall 48)."""
+    """The leader of another group, with the same group name and member names, contacts this group's members.
+
+    A member that belongs to a group must not switch to another (pitfall 48).
+    """
     sim, elsewhere = GroupSimulation(seed, quiet()), GroupSimulation(seed + 1000, quiet())
     leader, foreign = leader_of(sim), leader_of(elsewhere)
     let_pass(sim, 1.0)
@@ -339,16 +362,18 @@ def another_groups_leader_introduces_itself(seed: int) -> None:
     let_pass(sim, 1.0)
     for process in sim.alive():
         assert process.replica.identity.group_number == leader.replica.identity.group_number, (
-            f"{process.name} went over"
+            f"{process.name} switched groups"
         )
-        assert "ipc://elsewhere" not in process.peers.values(), f"{process.name} looks for them elsewhere"
+        assert "ipc://elsewhere" not in process.peers.values(), f"{process.name} uses the other group's address"
     sim.write(leader, 1)
     until(sim, lambda: all(has_all(sim, process) for process in sim.alive()), "all go on")
 
 
 def two_of_one_name_ask_for_one_vote(seed: int) -> None:
-    """A member knows one data directory by a name, and has voted for it. Another by that name, of which it may not have
-    heard yet, stands in the same term: that is another candidate (pitfall 46)."""
+    """A member has voted for a candidate, and another data directory with the same name campaigns in the same term.
+
+    That is a different candidate, even if the voter does not know it yet (pitfall 46).
+    """
     core = Core("c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of(NAMES)), 0.0)
     core.step(1.0, "a", 1, _append(1, 1))
     core.step(9.0, "a", 1, VoteRequest(5, 9, 4))
@@ -362,7 +387,7 @@ def two_of_one_name_ask_for_one_vote(seed: int) -> None:
         for command in told
         if isinstance(command, Send) and isinstance(command.message, VoteResponse)
     ]
-    assert granted.count(True) == 1, f"both of that name have its vote in one term: {granted}"
+    assert granted.count(True) == 1, f"two candidates with one name got a vote in the same term: {granted}"
 
 
 def _append(term: int, index: int) -> Any:
@@ -370,18 +395,18 @@ def _append(term: int, index: int) -> Any:
 
 
 def not_all_are_there_to_found_a_group(seed: int) -> None:
-    """Told to wait for all, two of three found nothing: the third may be of another mind, or disk (pitfall 50)."""
+    """With `expect=3`, two members do not bootstrap. The third may disagree, or have another disk (pitfall 50)."""
     sim = GroupSimulation(seed, quiet(expect=3))
     out(sim, "c")
     let_pass(sim, 20.0)
-    assert not any(process.replica.core.term for process in sim.alive()), "a group was founded without the third"
+    assert not any(process.replica.core.term for process in sim.alive()), "a group bootstrapped without c"
     sim.replace_disk("c")
     back(sim, "c")
     leader_of(sim)
 
 
 def who_waits_to_be_taken_in_founds_nothing(seed: int) -> None:
-    """A member that was told to wait for a group is asked for its vote by one that would found another (pitfall 50)."""
+    """A member that waits to join a group refuses its vote to a member that would bootstrap another (pitfall 50)."""
     core = Core(
         "c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of({"a": "ipc://a", "b": "ipc://b"})), 0.0
     )
@@ -389,7 +414,7 @@ def who_waits_to_be_taken_in_founds_nothing(seed: int) -> None:
     core.step(9.1, "a", 1, VoteRequest(1, 0, 0))
     told = [command.message for command in core.take() if isinstance(command, Send)]
     assert not [message for message in told if isinstance(message, VoteResponse) and message.granted], "it votes"
-    # A founder that was taken into a group meanwhile is needed by one that has a log.
+    # An initial member that has since joined a group does vote for a candidate with a log, which may need it.
     initial_member = Core("c", 3, RaftSettings(), random.Random(seed), InitialState(membership_of(NAMES)), 0.0)
     join(initial_member, 1.0, membership_of({"a": "ipc://a", "b": "ipc://b"}))
     initial_member.step(9.0, "a", 1, VoteRequest(2, 1, 1, pre=True))
@@ -398,7 +423,7 @@ def who_waits_to_be_taken_in_founds_nothing(seed: int) -> None:
 
 
 def all_are_replaced_one_after_the_other(seed: int) -> None:
-    """Three become five, and three again, none of them of the first: while everybody writes."""
+    """Add a new member and remove an initial member three times, while clients write."""
     knobs = quiet(sync_time=0.001)
     knobs.clients, knobs.think, knobs.chaos = 3, 0.05, 1.0
     sim = GroupSimulation(seed, knobs)
@@ -413,8 +438,11 @@ def all_are_replaced_one_after_the_other(seed: int) -> None:
 
 
 def three_of_four_and_each_lacks_something(seed: int) -> None:
-    """Four members; the leader is dead. One survivor has a tail that only it has, so only it can win; another lags so
-    far that it has not heard of that one at all. It must vote for it all the same, or the three stand still."""
+    """The leader of four members dies.
+
+    Only one survivor has the log's tail, so only it can win. Another survivor lags so far that it does not know that
+    member. It must still vote for it, or the group has no leader.
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -440,8 +468,10 @@ def three_of_four_and_each_lacks_something(seed: int) -> None:
 
 
 def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
-    """A member is paused while another is given a new disk at a new address, and then leads. What the sleeper knows
-    of it is wrong in every respect; it follows it all the same, or would never hear better."""
+    """While one member is partitioned, another gets a new disk at a new address and becomes the leader.
+
+    The partitioned member's record of that leader is entirely wrong. It must still follow, or it could never catch up.
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001, members=5))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -458,7 +488,7 @@ def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
     assert sim.transfer(leader, moves)
     other = leader_of(sim, newer_than=leader.replica.core.term)
     assert other.name == place
-    # Of five, three are left, the sleeper among them: nothing commits without it.
+    # Three of five members remain, including the lagging one, so nothing commits without it.
     out(sim, leader.name)
     out(sim, another)
     sim.network.heal()
@@ -468,8 +498,10 @@ def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
 
 
 def removed_without_notice(seed: int) -> None:
-    """A member is cut off while it is removed, for long. When it is back it asks for votes; nobody is disturbed, and as
-    all the others refuse it, it stops itself."""
+    """A member is removed during a long partition, and requests votes when it returns.
+
+    The leader is not disrupted, and the member stops because all the others reject it.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -482,12 +514,14 @@ def removed_without_notice(seed: int) -> None:
     sim.network.heal()
     until(sim, lambda: process.dead, "it stops itself")
     let_pass(sim, 5.0)
-    assert core.role == LEADER and core.term == term, "one that was removed ends a leader"
+    assert core.role == LEADER and core.term == term, "a removed member deposed the leader"
 
 
 def replaced_while_it_runs(seed: int) -> None:
-    """A member is replaced, and its old directory runs on at the address where the new one is awaited. It hears the
-    leader there, and must learn from it that it lost its place."""
+    """A member is replaced while its old directory keeps running at the replacement's address.
+
+    It receives the leader's messages there, and must learn from them that it was replaced.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -502,8 +536,11 @@ def replaced_while_it_runs(seed: int) -> None:
 
 
 def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
-    """A leader is cut off just as it gives a member's place to a new disk at a new address. The old disk leads for a
-    moment, and is listened to. When the first leads again, it has to look for that member at the new address."""
+    """A leader is partitioned just as it replaces a member with a new disk at a new address.
+
+    The old disk leads briefly, and the first leader follows it. When the first leader is elected again, it must use the
+    new address.
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
     first = leader_of(sim)
     let_pass(sim, 1.0)
@@ -515,7 +552,7 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     sim.network.cut(between([first.name], [old, third]))
     sim.process(third).replica.core.election.due = math.inf
     until(sim, lambda: sim.process(old).replica.core.role == LEADER, "the old disk leads")
-    # Its heartbeats arrive, and none of its entries.
+    # The old disk's heartbeats arrive, but its entries do not.
     sim.network.cut(between([old], [third]))
     let_pass(sim, 0.01)
     sim.network.restore([(old, first.name)])
@@ -523,14 +560,16 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     out(sim, old)
     sim.network.heal()
     until(sim, lambda: core.role == LEADER, "the first leads again")
-    assert first.peers[old] == address_of(place), "it looks for the new disk at the old address"
+    assert first.peers[old] == address_of(place), "the leader uses the old address for the new disk"
     sim.revive(place)
     until(sim, lambda: votes(sim, old, first), "the new disk votes")
 
 
 def refused_by_one_that_lags(seed: int) -> None:
-    """A member has slept while another was given a new disk at a new address, and refuses that one, which hears nobody
-    else. One that lags stops nobody."""
+    """A lagging member rejects a replacement that it does not know, and the replacement can reach no other member.
+
+    A single rejection must not stop the replacement.
+    """
     sim = GroupSimulation(seed, quiet(sync_time=0.001, members=5))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -555,8 +594,10 @@ def refused_by_one_that_lags(seed: int) -> None:
 
 
 def two_changes_asked_for_at_once(seed: int) -> None:
-    """A leader has whoever is to decide answer before it begins a change. Two are wanted at a time: each is begun or
-    refused in the end."""
+    """A leader waits for the voters to respond before it starts a change.
+
+    If two changes are requested at once, each must eventually be started or refused.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -573,7 +614,7 @@ def two_changes_asked_for_at_once(seed: int) -> None:
 
 
 def a_learner_is_promoted_when_asked(seed: int) -> None:
-    """A learner has everything and no vote, until somebody asks for that; what it does not know is read there too."""
+    """A learner catches up, but does not vote until it is promoted. The request goes through the learner itself."""
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)

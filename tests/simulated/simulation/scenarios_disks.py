@@ -17,8 +17,7 @@ from support.storage_state import segment_count
 
 
 def one_snapshot_rots(seed: int) -> None:
-    """The newest snapshot can no longer be read. The one before it and the log still give everything, so its member
-    starts as if nothing had happened."""
+    """The newest snapshot is corrupt. The member restarts normally from the previous snapshot and the log."""
     knobs = quiet()
     knobs.options["snapshot_entries"], knobs.hardware.segment_bytes = 5, 1024
     sim = GroupSimulation(seed, knobs)
@@ -33,7 +32,7 @@ def one_snapshot_rots(seed: int) -> None:
     sim.disks[name].flip(f"{DATA}/{snapshot_name(newest.index)}", 16 + seed * 7 % newest.size)
     sim.revive(name)
     let_pass(sim, 5)
-    assert sim.process(name).replica.machine.applied_index == sim.truth.committed, "it does not keep up"
+    assert sim.process(name).replica.machine.applied_index == sim.truth.committed, "the member did not catch up"
 
 
 def one_snapshot_fails(seed: int) -> None:
@@ -51,8 +50,10 @@ def one_snapshot_fails(seed: int) -> None:
 
 
 def a_snapshot_knows_what_its_index_knew(seed: int) -> None:
-    """While a snapshot is taken the newest membership may not have committed, and may still be taken back: it is not
-    that of the snapshot (pitfall 25)."""
+    """The newest membership may be uncommitted, and could be rolled back.
+
+    A snapshot must not include it (pitfall 25).
+    """
     knobs = quiet()
     knobs.options |= {"snapshot_entries": 1, "heartbeat": 0.05, "election_timeout": (0.5, 1.0)}
     sim = GroupSimulation(seed, knobs)
@@ -62,7 +63,7 @@ def a_snapshot_knows_what_its_index_knew(seed: int) -> None:
     before = leader.replica.core.history.latest_index
     sim.stay_dead.discard("c")
     sim.revive("c")
-    # What the group learns of c is a new membership, soon after.
+    # The leader will soon append a membership that records c's incarnation.
     while leader.replica.core.membership_committed == before and sim.timeline.step(60.0):
         for process in sim.alive():
             meta = process.replica.core.snapshot
@@ -71,7 +72,7 @@ def a_snapshot_knows_what_its_index_knew(seed: int) -> None:
 
 
 def a_snapshot_leaves_what_follows_it(seed: int) -> None:
-    """A snapshot has arrived, and meanwhile the log as well, with more. What was acknowledged of it is not dropped."""
+    """The log grows beyond a snapshot while that snapshot is in flight. Installing it must keep the later entries."""
     core, view = follower(), DurableState()
     core.step(1.0, "a", 1, Append(1, 0, 0, 0, 1, [batch(1, 1), batch(2, 1), batch(3, 1)]))
     core.snapshot_stored(1.1, SnapshotMeta(2, 1, 0, membership_of(NAMES), 0, 1, b"", 0))
@@ -81,8 +82,10 @@ def a_snapshot_leaves_what_follows_it(seed: int) -> None:
 
 
 def one_snapshot_rots_where_it_is_pulled_from(seed: int) -> None:
-    """What members hand out of their snapshots is not what they wrote. Nobody takes that for the state, or comes to
-    harm by it; and sooner or later there is a good one."""
+    """The snapshots that members serve are corrupt.
+
+    The receiver neither installs them nor fails, and eventually gets a good one.
+    """
     knobs = quiet()
     knobs.options["snapshot_entries"] = 5
     sim = GroupSimulation(seed, knobs)
@@ -106,11 +109,11 @@ def one_snapshot_rots_where_it_is_pulled_from(seed: int) -> None:
         sim.write(leader, 6)
         let_pass(sim, 0.5)
     let_pass(sim, 5.0)
-    assert sim.process(name).replica.machine.applied_index == sim.truth.committed, "it was never brought up to date"
+    assert sim.process(name).replica.machine.applied_index == sim.truth.committed, "the member never caught up"
 
 
 def power_lost_in_the_middle_of_writes(seed: int) -> None:
-    """One member after the other loses power when what it wrote is not yet synced: some of it is there, some is not."""
+    """Each member in turn loses power before a sync, so that only part of its write survives."""
     sim = GroupSimulation(seed, quiet(sync_time=0.001))
 
     def crash(kind: str) -> None:
@@ -149,36 +152,37 @@ def _comes_back(sim: GroupSimulation, behind: str) -> SimProcess:
     sim.revive(behind)
     let_pass(sim, 20)
     process = sim.process(behind)
-    assert process.replica.machine.applied_index == sim.truth.committed, "it does not catch up"
+    assert process.replica.machine.applied_index == sim.truth.committed, "the member did not catch up"
     return process
 
 
 def a_rotten_snapshot_is_not_handed_on_for_ever(seed: int) -> None:
-    """A member that fell behind pulls a snapshot whose bytes have rotted on every disk. Nothing more is written, so
-    none would be taken in its place; somebody must take one all the same."""
+    """A lagging member needs a snapshot that is corrupt on every disk.
+
+    No further write would trigger a new snapshot, but a member must still take one.
+    """
     sim, _, behind = _left_behind(seed)
     for process in sim.alive():
         _rot(sim, process.name)
-    assert _comes_back(sim, behind).replica.counters.snapshots_failed, "nobody noticed"
+    assert _comes_back(sim, behind).replica.counters.snapshots_failed, "the corruption was not detected"
 
 
 def what_rots_at_one_member_comes_from_another(seed: int) -> None:
-    """A member that fell behind pulls from one that does not lead, whose snapshot has rotted. It hears of that, and the
-    leader's serves."""
+    """A lagging member pulls a corrupt snapshot from a follower. It detects that, and gets the leader's instead."""
     sim, leader, behind = _left_behind(seed)
     _rot(sim, next(name for name in sim.names if name not in (leader, behind)))
     counters = _comes_back(sim, behind).replica.counters
-    assert (counters.snapshots_failed, counters.snapshots_installed) == (1, 1), "nobody noticed, or more than once"
+    assert (counters.snapshots_failed, counters.snapshots_installed) == (1, 1), "expected one failure, then success"
 
 
 def _rot(sim: GroupSimulation, name: str) -> None:
-    """A byte of the newest snapshot there."""
+    """Corrupt one byte of the member's newest snapshot."""
     newest = [file for file in sim.disks[name].names(DATA) if file.startswith("snapshot-")][-1]
     sim.disks[name].flip(f"{DATA}/{newest}", 100)
 
 
 def a_lost_snapshot_is_not_offered_for_ever(seed: int) -> None:
-    """Everybody's snapshot files are gone, and a member needs one. It gets another, though nothing is written."""
+    """All snapshot files are deleted, and a member needs one. It gets a new snapshot, even without further writes."""
     sim, _, behind = _left_behind(seed)
     for process in sim.alive():
         disk = sim.disks[process.name]

@@ -29,14 +29,14 @@ def _ask(sim: GroupSimulation, process: SimProcess, **arguments: Any) -> Asked:
 
 
 def _holds(sim: GroupSimulation, process: SimProcess, **arguments: Any) -> Asked:
-    """Let it ask, and wait until it has."""
+    """Request the lock, and wait until it is granted."""
     asked = _ask(sim, process, **arguments)
     until(sim, lambda: asked.outcome == GRANTED, f"{process.name} has the lock")
     return asked
 
 
 def _cast(sim: GroupSimulation) -> tuple[SimProcess, list[SimProcess]]:
-    """Who leads, once everybody has a session; and the others."""
+    """Wait until all members have sessions, and return the leader and the followers."""
     leader = leader_of(sim)
     until(sim, lambda: all(process.replica.session_open for process in sim.alive()), "all have sessions")
     let_pass(sim, 1.0)
@@ -49,7 +49,7 @@ def _cut_off(sim: GroupSimulation, *some: SimProcess) -> None:
 
 
 def _nothing_is_left(sim: GroupSimulation, *asked: Asked) -> None:
-    """Everybody gives back what it has; then there is no lock any more."""
+    """Release all holds, and check that no lock or request remains."""
     for one in asked:
         if one.believes():
             one.release()
@@ -59,7 +59,7 @@ def _nothing_is_left(sim: GroupSimulation, *asked: Asked) -> None:
 
 
 def _ends_in_the_log(process: SimProcess, session: int) -> bool:
-    """Is the end of that session in its log, committed or not?"""
+    """Return whether the process's log has the session's expiry, committed or not."""
     log = process.replica.core.log
     wanted = commands.expire_session(session, process.replica.core.term)
     batches = log.between(max(log.base, process.replica.core.commit - 3) + 1, log.last_index)
@@ -71,8 +71,11 @@ def _ends_in_the_log(process: SimProcess, session: int) -> bool:
 
 
 def an_old_leader_acknowledges_late(seed: int) -> None:
-    """A leader is cut off together with a holder. The others soon have another leader, which counts the holder's time
-    from then on; so the old one must not tell the holder that all is well, though it does not know better yet."""
+    """A leader is partitioned together with a holder.
+
+    The new leader counts the holder's TTL from its election, so the old leader must not acknowledge renewals, even
+    before it knows that it was deposed.
+    """
     sim = GroupSimulation(seed, _knobs(members=5))
     leader, others = _cast(sim)
     holder, waiter = others[:2]
@@ -87,9 +90,11 @@ def an_old_leader_acknowledges_late(seed: int) -> None:
 
 
 def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
-    """A leader ends the session of a member that is away; only one other member hears of that, and becomes the next
-    leader. The term of that entry is its own, so it will count. The member is back, and wants its session renewed
-    before the new leader has committed anything."""
+    """A leader expires a partitioned member's session.
+
+    Only one follower receives that entry, and becomes the next leader, so the entry will commit. The member returns,
+    and requests a renewal before the new leader's first commit.
+    """
     sim = GroupSimulation(seed, _knobs(members=5, sync_time=0.05))
     leader, others = _cast(sim)
     away, heir, *rest = others
@@ -99,7 +104,7 @@ def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
     until(sim, lambda: _ends_in_the_log(leader, session), "the leader ends its session")
     sim.network.cut(between([leader.name], [process.name for process in rest]))
     let_pass(sim, 0.01)
-    assert sim.truth.machine.has_session(session), "its end is committed too early for this scenario"
+    assert sim.truth.machine.has_session(session), "the expiry committed too early for this scenario"
     sim.stay_dead.add(leader.name)
     sim.kill(leader.name)
     sim.network.restore(between([away.name], [heir.name]))
@@ -111,8 +116,7 @@ def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
 
 
 def a_renewal_comes_while_the_end_is_on_its_way(seed: int) -> None:
-    """A member was away for too long; just when its end is proposed it is back, and asks for its session to be
-    renewed. It is too late for that."""
+    """A partitioned member returns just after its session's expiry was proposed. Its renewal must be refused."""
     sim = GroupSimulation(seed, _knobs(sync_time=0.2))
     leader, others = _cast(sim)
     away, waiter = others
@@ -127,14 +131,14 @@ def a_renewal_comes_while_the_end_is_on_its_way(seed: int) -> None:
 
 
 def a_holder_stands_still(seed: int) -> None:
-    """When it wakes it knows at once that it has nothing any more, before it has heard of anybody."""
+    """A holder that was paused for too long knows that it has no lock as soon as it resumes, before any message."""
     sim = GroupSimulation(seed, _knobs())
     _, others = _cast(sim)
     holder, waiter = others
     held, waits = _holds(sim, holder), _ask(sim, waiter)
     sim.pause(holder.name, 30.0)
     until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
-    assert not held.believes() and not held.ended, "it was told while it stood still"
+    assert not held.believes() and not held.ended, "the paused holder relies on the lock, or was notified"
     until(sim, lambda: held.ended, "it hears that the lock is lost")
     assert held.ended == LOST
     until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "it has another session")
@@ -142,7 +146,7 @@ def a_holder_stands_still(seed: int) -> None:
 
 
 def a_group_without_a_quorum_keeps_its_locks(seed: int) -> None:
-    """Nobody can end a session then, so what is held is held again when the group is back, with the same token."""
+    """No session expires without a quorum, so a hold is valid again, with the same token, when the group recovers."""
     sim = GroupSimulation(seed, _knobs())
     _, others = _cast(sim)
     held = _holds(sim, others[0])
@@ -158,14 +162,14 @@ def a_group_without_a_quorum_keeps_its_locks(seed: int) -> None:
 
 
 def a_session_is_shorter_than_an_election(seed: int) -> None:
-    """While the others look for a new leader, it holds nothing; then it has the same again, and nobody else had it."""
+    """A hold is suspended during the election, and is then valid again. No other member gets the lock in between."""
     knobs = _knobs()
     knobs.options["session_ttl"] = 1.0
     sim = GroupSimulation(seed, knobs)
     leader, (holder, waiter) = _cast(sim)
     held, waits = _holds(sim, holder), _ask(sim, waiter)
     token = held.request.token
-    sim.pause(leader.name, 30.0, busy=True)  # a stopped one would be replaced too soon
+    sim.pause(leader.name, 30.0, busy=True)  # a stopped leader would be replaced too soon
     until(sim, lambda: holder.replica.own.lease.state(holder.local()) == SUSPENDED, "its session is suspended")
     assert not held.believes()
     until(sim, held.believes, "it has the lock again")
@@ -177,7 +181,7 @@ def a_session_is_shorter_than_an_election(seed: int) -> None:
 
 
 def a_lost_lock_is_reclaimed(seed: int) -> None:
-    """Its delay keeps it from everybody but the member that lost it, which gets it back before those who wait."""
+    """During the lock-delay, only the member that lost the lock can get it, and it does so ahead of the waiters."""
     sim = GroupSimulation(seed, _knobs())
     _, (holder, waiter) = _cast(sim)
     held, waits = _holds(sim, holder, delay=30 * 10**9), _ask(sim, waiter)
@@ -198,8 +202,10 @@ def a_lost_lock_is_reclaimed(seed: int) -> None:
 
 
 def a_session_that_was_given_up_comes_back(seed: int) -> None:
-    """Its owner has given up what it held in it, and heard nothing of the group for long; but the group never ended the
-    session, for it had no quorum either. Then nobody holds the lock, and others must get it."""
+    """A member gives up its session's holds during a long outage, in which the group cannot expire the session.
+
+    When the session comes back, the lock has no holder, so other members must be able to get it.
+    """
     knobs = _knobs()
     knobs.options["session_grace"] = 1.0
     sim = GroupSimulation(seed, knobs)
@@ -211,13 +217,16 @@ def a_session_that_was_given_up_comes_back(seed: int) -> None:
     assert holder.replica.own.lease.ended == LAPSED
     sim.network.heal()
     until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "its session is back")
-    assert sim.truth.machine.has_session(held.request.session), "the session was to stay the same"
+    assert sim.truth.machine.has_session(held.request.session), "the session should have survived"
     _nothing_is_left(sim, held, _holds(sim, other))
 
 
 def granted_while_the_lease_was_over(seed: int) -> None:
-    """A member that is heard by nobody hears that it is granted a lock. It cannot rely on that, and so is not told; it
-    gives its lease up; and a new leader gives it another. Now it can, and must be told."""
+    """A member that can receive but not send is granted a lock while its lease is invalid.
+
+    The caller is not notified, and the member gives up its lease. When a new leader renews the session, the caller must
+    be notified.
+    """
     knobs = _knobs()
     knobs.options |= {"session_ttl": 20.0, "session_grace": 0.2}
     sim = GroupSimulation(seed, knobs)
@@ -238,8 +247,10 @@ def granted_while_the_lease_was_over(seed: int) -> None:
 
 
 def a_member_that_gave_up_leaves(seed: int) -> None:
-    """It has given its lease up, is heard again, and is stopped just then. The answer to its renewal must not make it
-    believe in the session that it closes."""
+    """A member gives up its lease, reconnects, and is stopped at that moment.
+
+    The answer to its renewal must not revive the session that it is closing.
+    """
     knobs = _knobs()
     knobs.options["session_grace"] = 0.0
     sim = GroupSimulation(seed, knobs)
@@ -255,8 +266,10 @@ def a_member_that_gave_up_leaves(seed: int) -> None:
 
 
 def a_member_that_leaves_holds_nothing(seed: int) -> None:
-    """It closes its session, and hears nothing any more; the lock goes to the next at once. So what it holds ended with
-    its asking to close."""
+    """A member closes its session but receives no reply, and the waiter gets the lock immediately.
+
+    The member's holds must therefore end when it requests the close.
+    """
     sim = GroupSimulation(seed, _knobs())
     _, (holder, waiter) = _cast(sim)
     held, waits = _holds(sim, holder), _ask(sim, waiter)
@@ -272,7 +285,7 @@ def a_member_that_leaves_holds_nothing(seed: int) -> None:
 
 
 def a_snapshot_skips_a_grant(seed: int) -> None:
-    """A member waits for a lock, and is cut off for a while. A snapshot takes it past the entry that granted it."""
+    """A waiter is partitioned for a while, and then installs a snapshot that skips the entry with its grant."""
     knobs = _knobs()
     knobs.options |= {"snapshot_entries": 10, "max_batch_bytes": 300, "session_ttl": 20.0}
     sim = GroupSimulation(seed, knobs)
@@ -292,33 +305,37 @@ def a_snapshot_skips_a_grant(seed: int) -> None:
 
 
 def a_cancel_overtakes_its_acquire(seed: int) -> None:
-    """Whatever was given up is given up, also if it comes late."""
+    """A cancelled request stays cancelled, even if it arrives after its cancellation."""
     sim, told = GroupSimulation(seed, _knobs()), list[Any]()
     leader, _ = _cast(sim)
     late = leader.replica.numbering._drawn + 2
     leader.propose(commands.cancel, ("l", late), told.append)
     leader.propose(commands.acquire, ("l", False, 1, 0, True, 0, False, b""), told.append)
     until(sim, lambda: len(told) == 2, "both are answered")
-    assert told[1] == (replies.CANCELLED,), f"the late one is answered {told[1]}"
+    assert told[1] == (replies.CANCELLED,), f"the late acquire was answered with {told[1]}"
     _nothing_is_left(sim)
 
 
 def given_up_while_the_answer_is_on_its_way(seed: int) -> None:
-    """The caller's time is over when the grant is in the log already: it goes to the next, without waiting for the end
-    of a session."""
+    """A caller times out when its grant has already committed.
+
+    The next caller gets the lock without waiting for a session to expire.
+    """
     sim = GroupSimulation(seed, _knobs(sync_time=0.05))
     _, (first, second) = _cast(sim)
     asked = _ask(sim, first)
     until(sim, lambda: sim.truth.machine.locks.holders("l"), "it is granted")
-    assert not asked.outcome and asked.give_up(), "it was told already"
+    assert not asked.outcome and asked.give_up(), "the caller was already notified"
     held = _holds(sim, second)
     assert sim.truth.machine.has_session(asked.request.session)
     _nothing_is_left(sim, held)
 
 
 def a_dead_process_opens_its_session_late(seed: int) -> None:
-    """What a member sent in its life before may arrive in this one: it must not end the session that was opened since,
-    least of all as that of a process known to be dead."""
+    """A request to open a session arrives late, from a member's previous process.
+
+    It must not end the current session, least of all by treating its process as dead.
+    """
     sim = GroupSimulation(seed, _knobs())
     leader, (lone, _) = _cast(sim)
     held = _holds(sim, lone)

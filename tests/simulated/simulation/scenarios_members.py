@@ -16,8 +16,10 @@ from simulated.simulation.simulator import GroupSimulation
 
 
 def frames_are_misdirected(seed: int) -> None:
-    """Sockets reconnect to whoever answers at an address, so frames reach members they are not for (pitfall 48). While
-    several stand for election at once, somebody else's vote looks like one's own."""
+    """Sockets reconnect to any process at an address, so frames can reach the wrong member (pitfall 48).
+
+    When several members campaign at once, a vote for one looks like a vote for another.
+    """
     knobs = quiet(kill_new_leader=1.0, crash_every=0.7, partition_every=1.5, notice=1.0)
     knobs.chaos, knobs.clients = 8.0, 2
     sim, chance = GroupSimulation(seed, knobs), stream(seed, "astray")
@@ -34,8 +36,10 @@ def frames_are_misdirected(seed: int) -> None:
 
 
 def another_groups_member_at_a_members_address(seed: int) -> None:
-    """Before a member was ever heard, somebody of another group that goes by the same names answers at its address. It
-    must not be taken for that member, or the true one would be refused forever (pitfalls 47, 48)."""
+    """Before a member's first contact, a member of another group with the same names answers at its address.
+
+    It must not be taken for the real member, which would then be rejected forever (pitfalls 47, 48).
+    """
     sim, elsewhere = GroupSimulation(seed, quiet()), GroupSimulation(seed + 1, quiet())
     sim.stay_dead.add("c")
     sim.kill("c")
@@ -57,7 +61,7 @@ def another_groups_member_at_a_members_address(seed: int) -> None:
 
 
 def a_delete_of_nothing(seed: int) -> None:
-    """What changes nothing makes no revision: who compares revisions would see a change that never was."""
+    """Deleting a missing key creates no revision. Otherwise callers that compare revisions would see a false change."""
     sim = GroupSimulation(seed, quiet())
     leader, replies = leader_of(sim), list[Any]()
     sim.write(leader, 1)
@@ -70,8 +74,10 @@ def a_delete_of_nothing(seed: int) -> None:
 
 
 def waits_for_its_first_commit(seed: int) -> None:
-    """A key falls due under a new leader that has not yet committed anything, and so may not act on it: it waits, and
-    does not look again and again."""
+    """A key expires under a new leader that has not committed yet, and so may not delete it.
+
+    The leader must wait without a busy loop.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     leader.propose(commands.put, ("t", b"x", False, 10**9), lambda reply: None)
@@ -82,11 +88,11 @@ def waits_for_its_first_commit(seed: int) -> None:
     sim.network.cut(between(sim.names, sim.names))
     before = sim.timeline.count
     let_pass(sim, 2.5)
-    assert sim.timeline.count - before < 1000, f"{sim.timeline.count - before} events, all for nothing"
+    assert sim.timeline.count - before < 1000, f"{sim.timeline.count - before} events: a busy loop"
 
 
 def hands_over_to_nobody(seed: int) -> None:
-    """The member that is to take over is not there, and does not come back. The leader leads on (pitfall 35)."""
+    """The target of a leadership transfer is permanently down. The leader must continue to lead (pitfall 35)."""
     sim, replies = GroupSimulation(seed, quiet()), list[Any]()
     leader = leader_of(sim)
     target = next(name for name in sim.names if name != leader.name)
@@ -101,8 +107,11 @@ def hands_over_to_nobody(seed: int) -> None:
 
 
 def a_session_lost_in_a_snapshot(seed: int) -> None:
-    """A write is done, and its caller's member is cut off before it hears of it, until its session has ended and only a
-    snapshot is left of both. The caller must not be told anything certain, and the write not be done again."""
+    """A write commits, but its member is partitioned before the reply.
+
+    The session expires, and both entries are compacted into a snapshot. The caller must get `OutcomeUnknown`, and the
+    write must not be repeated.
+    """
     knobs, replies = quiet(), list[Any]()
     knobs.options |= {"snapshot_entries": 5, "session_ttl": 6.0}
     sim = GroupSimulation(seed, knobs)
@@ -122,11 +131,11 @@ def a_session_lost_in_a_snapshot(seed: int) -> None:
     let_pass(sim, 3.0)
     done = [change.revision for change in sim.truth.changes if change.key == "once"]
     assert len(done) == 1, f"done {len(done)} times, at {done}"
-    assert [type(reply) for reply in replies] == [OutcomeUnknown], f"its caller is told {replies}"
+    assert [type(reply) for reply in replies] == [OutcomeUnknown], f"the caller got {replies}"
 
 
 def a_session_ends_while_its_member_is_away(seed: int) -> None:
-    """Its leader stays, so nothing but the end of the session itself makes the member open another."""
+    """The leader does not change, so only the expiry itself can make the member open a new session."""
     knobs, replies = quiet(), list[Any]()
     knobs.options["session_ttl"] = 6.0
     sim = GroupSimulation(seed, knobs)
@@ -144,8 +153,10 @@ def a_session_ends_while_its_member_is_away(seed: int) -> None:
 
 
 def refused_by_one_after_the_other(seed: int) -> None:
-    """Two that lag behind refuse a member, each while it hears nobody. In between it followed the leader: so it belongs
-    to the group, and what was said before means nothing any more."""
+    """Two peers reject a member at different times, each while it has no leader.
+
+    In between it follows the leader, which proves that it is a member, so the first rejection must no longer count.
+    """
     sim = GroupSimulation(seed, quiet())
     leader = leader_of(sim)
     let_pass(sim, 1.0)

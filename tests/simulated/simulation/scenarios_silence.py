@@ -19,7 +19,7 @@ TIMEOUT = 1.5
 
 
 def group_with_leader(seed: int, **knobs: Any) -> tuple[GroupSimulation, SimProcess, int]:
-    """A quiet simulation, its leader, and the term that it leads."""
+    """Return a simulation without faults, its leader, and the leader's term."""
     sim = GroupSimulation(seed, quiet(**knobs))
     leader = leader_of(sim)
     let_pass(sim, 1.0)
@@ -28,7 +28,7 @@ def group_with_leader(seed: int, **knobs: Any) -> tuple[GroupSimulation, SimProc
 
 @contextmanager
 def questions(sim: GroupSimulation) -> Iterator[list[str]]:
-    """Who asks about another's process meanwhile."""
+    """Yield a list that records the sender of each probe of another member's process."""
     askers: list[str] = []
     probe = sim.probe
 
@@ -42,11 +42,11 @@ def questions(sim: GroupSimulation) -> Iterator[list[str]]:
 
 def check_leads_on(leader: SimProcess, term: int) -> None:
     core = leader.replica.core
-    assert core.role == LEADER and core.term == term, f"it led term {term}, and now there is term {core.term}"
+    assert core.role == LEADER and core.term == term, f"the leader of term {term} was deposed; its term is {core.term}"
 
 
 def a_stopped_leader_is_replaced_at_once(seed: int) -> None:
-    """Long before an election timeout is over. Once it goes on, it follows."""
+    """A stopped leader is replaced long before the election timeout. When it resumes, it follows the new leader."""
     sim, leader, term = group_with_leader(seed)
     stopped_at = sim.timeline.now
     sim.pause(leader.name, 5.0)
@@ -58,7 +58,7 @@ def a_stopped_leader_is_replaced_at_once(seed: int) -> None:
 
 
 def a_stopped_machine_is_replaced_soon(seed: int) -> None:
-    """Not even its system answers, as when it is cut off. That takes a little longer to tell."""
+    """The leader's operating system does not answer either, as in a partition. That takes a little longer to detect."""
     sim, leader, term = group_with_leader(seed)
     stopped_at = sim.timeline.now
     sim.network.cut(between([leader.name], [name for name in sim.names if name != leader.name]))
@@ -68,19 +68,21 @@ def a_stopped_machine_is_replaced_soon(seed: int) -> None:
 
 
 def a_busy_leader_is_waited_for(seed: int) -> None:
-    """Its host keeps the interpreter for almost an election timeout. It is asked after a few times, and leads on."""
+    """The application holds the GIL for almost an election timeout. The leader is probed a few times, and stays."""
     sim, leader, term = group_with_leader(seed)
     with questions(sim) as askers:
         sim.pause(leader.name, TIMEOUT - 0.2, busy=True)
         let_pass(sim, 3.0)
     check_leads_on(leader, term)
     for name in sim.names:
-        assert askers.count(name) == (0 if name == leader.name else 3), f"they asked: {askers}"
+        assert askers.count(name) == (0 if name == leader.name else 3), f"the probes came from {askers}"
 
 
 def all_slept_and_the_leader_wakes_last(seed: int) -> None:
-    """One machine carries them all and was suspended. Whoever wakes first finds that the leader has said nothing for
-    long; but so it has itself."""
+    """All members run on one machine, which was suspended.
+
+    The followers wake first and find the leader silent. They must not replace it, because they were paused too.
+    """
     sim, leader, term = group_with_leader(seed)
     for name in sim.names:
         sim.pause(name, 1.25 if name == leader.name else 0.9)
@@ -89,7 +91,7 @@ def all_slept_and_the_leader_wakes_last(seed: int) -> None:
 
 
 def an_answer_that_is_out_of_date(seed: int) -> None:
-    """The leader was asked after and has spoken since; only then its followers take in that it stood still."""
+    """The followers get a probe's result, that the leader is paused, after it has resumed. They must ignore it."""
     sim, leader, term = group_with_leader(seed)
     sim.pause(leader.name, 0.5, busy=True)
     let_pass(sim, 0.6)
@@ -101,7 +103,7 @@ def an_answer_that_is_out_of_date(seed: int) -> None:
 
 
 def one_follower_cannot_reach_the_leader(seed: int) -> None:
-    """It gives the leader up, and nobody else does."""
+    """That follower gives up on the leader, but the other members do not."""
     sim, leader, term = group_with_leader(seed)
     lonely = next(name for name in sim.names if name != leader.name)
     sim.network.cut(between([leader.name], [lonely]))
@@ -115,7 +117,7 @@ def one_follower_cannot_reach_the_leader(seed: int) -> None:
 
 
 def a_stopped_leader_keeps_its_lease(seed: int) -> None:
-    """With lease reads nobody even asks: what was promised holds until the lease is over."""
+    """With lease reads, followers do not probe the leader, because their promise holds until the lease ends."""
     sim, leader, term = group_with_leader(seed, lease_reads=True)
     stopped_at = sim.timeline.now
     with questions(sim) as askers:

@@ -11,7 +11,7 @@ from simulated.simulation.case import Case, kind_of
 from simulated.simulation.knobs import NEVER
 from simulated.simulation.simulator import FaultId
 
-#: (knob, what would be simpler).
+#: Pairs of a knob and its simplest value.
 _SIMPLER: list[tuple[str, float | int | bool]] = [
     ("watches", False),
     ("lock_clients", 0),
@@ -45,7 +45,7 @@ class Shrinker:
         self._kind = ""
 
     def run(self) -> Case:
-        """The smallest case found in so many tries; the case itself must fail."""
+        """Return the smallest failing case found within the allowed tries. The original case must fail."""
         sim = self._best.build()
         try:
             sim.run()
@@ -64,7 +64,7 @@ class Shrinker:
         return self._best
 
     def _try(self, case: Case) -> bool:
-        """Does it still fail in the same way? Then it is the best so far."""
+        """Return whether `case` still fails in the same way. If so, keep it as the best case."""
         if case == self._best or not self._left:
             return False
         self._left -= 1
@@ -75,12 +75,12 @@ class Shrinker:
                 self._best = case
                 return True
         except Exception:
-            # Smaller, and broken in another way: not what is looked for.
+            # A different failure does not count.
             return False
         return False
 
     def _remove_faults(self, faults: list[FaultId]) -> None:
-        """Delta debugging: leave out ever smaller parts."""
+        """Remove ever smaller groups of faults (delta debugging)."""
         if not self._try(replace(self._best, kept=frozenset(faults))) and self._best.kept is None:
             return
         size = max(1, len(faults) // 2)

@@ -41,23 +41,23 @@ from simulated.simulation.steady_load import SteadyLoad
 from simulated.simulation.truth import Truth
 from support.describe import describe_core, describe_log, describe_progress
 
-#: How long a group may take to recover, in longest election timeouts.
+#: How long a group may take to recover, as a multiple of the longest election timeout.
 RECOVERY_TIMEOUTS = 10
-#: Bytes of uncommitted entries a leader may have, for it never to be short of room.
+#: With at least this limit on uncommitted bytes, a leader never runs out of room.
 _ROOMY = 1 << 20
-#: A leader that reaches no quorum steps down within so many longest election timeouts, by its own clock.
+#: A leader without a quorum must step down within this multiple of the longest election timeout, by its own clock.
 _STEP_DOWN_TIMEOUTS = 1.5
 _LOOK_EVERY = 0.1
-#: A simulation that is busier than this never ends.
+#: A simulation with more events than this is in an endless loop.
 _EVENTS_MAX = 300_000
 
 
-#: A kind of fault, and which of its kind.
+#: The kind of a fault, and its number among the faults of that kind.
 FaultId = tuple[str, int]
 
 
 class Stuck(AssertionError):
-    """The group did not recover though nothing was wrong any more."""
+    """The group did not recover after all faults were healed."""
 
 
 class _Checkers(Watcher):
@@ -143,17 +143,17 @@ class GroupSimulation(Simulation):
         self.events_max = _EVENTS_MAX
         #: More events than this within one `_LOOK_EVERY` count as a busy loop.
         self.step_events_max = _EVENTS_MAX
-        #: The latest place of each member name.
+        #: The latest place of each member name. A place is a simulated machine, with an address and a disk.
         self.current_places = {name: name for name in self.names}
         #: See `refused`.
         self.outsiders: set[SimProcess] = set()
         self.initial_members = self.names
-        #: The incarnation of the disk at each place, once a process has read it; each one's place and member; and disks
-        #: that are no more.
+        #: The incarnation of the disk at each place, once a process has read it, and each incarnation's place and
+        #: member.
         self.incarnations: dict[str, int] = {}
         self._places: dict[int, str] = {}
         self._members: dict[int, str] = {}
-        #: What was first started at places that are now started with something else.
+        #: The original start arguments of places whose arguments have since changed.
         self.first_starts: dict[str, StartArguments] = {}
         #: When the process on each disk ended, if none runs on it.
         self._ended_at: dict[int, float] = {}
@@ -169,22 +169,22 @@ class GroupSimulation(Simulation):
         self.leases = Leases(self, self.truth)
         self.clients = Clients(self)
         self.lock_clients = LockClients(self)
-        #: Places where nobody starts anything again.
+        #: Places where no process is restarted.
         self.stay_dead: set[str] = set()
-        #: Of these: members that are dead though the group counts them.
+        #: The subset of `stay_dead` that the group still counts as members.
         self.permanently_dead: set[str] = set()
-        #: The newest snapshot each member has taken in from another.
+        #: The index of the newest snapshot that each member has installed from a peer.
         self.installed: dict[str, int] = {}
         #: Members whose disk was made to fail since their start.
         self.failing: set[str] = set()
         #: When the clock of each member last jumped.
         self.jumped_at: dict[str, float] = {}
-        #: The frame that comes next acknowledges a renewal.
+        #: Whether the next frame acknowledges a renewal.
         self.acknowledgement_leaves = False
         if self.knobs.acknowledgements_late:
             self._acknowledgements = stream(seed, "acknowledgements")
             self._send_at_once, self.network.send = self.network.send, self._send_perhaps_later
-        #: When each member that leads was last with a quorum, for check-quorum's sake.
+        #: Since when each leader has been unable to reach a quorum.
         self._cut_off_since: dict[str, float] = {}
         self._starting = stream(seed, "starting")
         self.faults = Faults(self)
@@ -203,7 +203,7 @@ class GroupSimulation(Simulation):
 
     def run(self) -> None:
         """Chaos, then recovery. Raises Violation or Stuck."""
-        # In blocks this small a dozen keys come upon what else takes a hundred.
+        # With blocks this small, a dozen keys reach code that otherwise needs a hundred.
         with patch.multiple(key_index, _BLOCK_MAX=4, _BLOCK_FILLED=3, _BLOCK_MIN=2):
             self._run()
 
@@ -221,19 +221,19 @@ class GroupSimulation(Simulation):
         self.register_clients.check()
 
     def allow_time(self) -> None:
-        """From now on, for what still has to be done."""
+        """Set the recovery deadline, counted from now, according to the remaining work."""
         longest = self.options[self.names[0]].election_timeout[1]
         recovery = RECOVERY_TIMEOUTS * longest / min(self.knobs.rates) + self.network.slowest
         self._recovered_by = self.timeline.now + recovery + 1.5 * self._work_left() + self._locks_left()
 
     def _work_left(self) -> float:
-        """How long a healthy group may be busy with what lies undone, when it moves one entry at a time."""
+        """Return the seconds that a healthy group needs for the pending work, at one entry at a time."""
         knobs, processes = self.knobs, self.processes.values()
         uncommitted = sum(p.replica.core.log.last_index - p.replica.core.commit for p in processes)
         alive = self.alive()
         behind = len(alive) * self.truth.committed - sum(p.replica.machine.applied_index for p in alive)
         waiting = sum(p.replica.unanswered for p in processes)
-        # What a leader has no room for is sent again only after a while; with tight limits that is every entry.
+        # A proposal that the leader has no room for is retried after a delay. With tight limits, that affects all.
         again: float = 4 * knobs.options.get("heartbeat", 0.15) / min(knobs.rates)
         tight: bool = knobs.options.get("max_uncommitted_bytes", _ROOMY) < _ROOMY
         retries = again * (waiting + self.lock_clients.entries_to_come()) * tight
@@ -247,7 +247,7 @@ class GroupSimulation(Simulation):
         return 2 * (2 * hardware.sync_time + 3 * self.knobs.conditions.delay + iteration) + 0.02
 
     def _locks_left(self) -> float:
-        """How long what dead members held may be in the way: until their sessions are over, and then its delay."""
+        """Return how long the holds of dead members can block others: the session TTL plus the lock-delay."""
         knobs, ttl = self.knobs, self.options[self.names[0]].session_ttl
         return (ttl + knobs.lock_delay + 1.0) / min(knobs.rates) if knobs.lock_clients else 0.0
 
@@ -263,7 +263,7 @@ class GroupSimulation(Simulation):
         self.trace_event("recovery", "")
         self.heal()
         self._choose_dead_members()
-        # What has failed by now may not have been noticed yet.
+        # A disk that has already failed may not have stopped its member yet.
         self.failing = {process.name for process in self.alive() if process.storage.failure is not None}
         for name in self.names:
             self.unstall(name)
@@ -282,7 +282,7 @@ class GroupSimulation(Simulation):
         self.lock_clients.begin_recovery()
 
     def _choose_dead_members(self) -> None:
-        """Some members stay dead permanently; those who are left can do without them."""
+        """Choose members that stay dead permanently, such that the rest keeps a quorum."""
         rng = stream(self.seed, "survivors")
         whole = [name for name in self.names if name in self.current_places.values() and not self.atlas.harm(name)]
         self.atlas.reserve = 0
@@ -294,26 +294,26 @@ class GroupSimulation(Simulation):
                 self.permanently_dead.add(name)
 
     def is_healthy(self, process: SimProcess) -> bool:
-        """It is expected to serve: it is a member, by what is committed."""
+        """Return whether `process` is expected to serve, because it is in the committed membership."""
         newest = self.truth.configs.newest
         membership = newest[1] if newest is not None else membership_of(self.addresses)
         if not self.truth.configs.is_member(process, membership):
             return False
-        # A name that nobody has heard yet: whoever is at home there is meant.
+        # If the member's disk is not recorded yet, the process at its current place counts.
         known = membership.members[process.member].incarnation
         return bool(known) or self.current_places.get(process.member) == process.name
 
     def healthy(self) -> list[SimProcess]:
-        """Those of whom it is expected that they serve."""
+        """Return the processes that are expected to serve."""
         return [process for process in self.alive() if self.is_healthy(process)]
 
     def _unfinished(self) -> list[str]:
-        """What is still to come, in words."""
+        """Describe what still has to happen before the group has recovered."""
         missing = []
         healthy = self.healthy()
         for process in self.alive():
             if process not in healthy:
-                # Nobody can promise those who ask there anything.
+                # Clients of a process that is not a member have no guarantees.
                 self._abandon(process)
         if not any(process.replica.core.is_established_leader for process in healthy):
             missing.append("nobody leads")
@@ -344,7 +344,7 @@ class GroupSimulation(Simulation):
             self.truth.require(found == self.truth.machine.state_hash, "I7: another state at the end", process)
 
     def _check_quorum(self) -> None:
-        """Check-quorum: who leads and reaches no majority gives up in time (pitfall 8)."""
+        """Check that a leader that cannot reach a majority steps down in time (check-quorum, pitfall 8)."""
         now, timeout = self.timeline.now, _STEP_DOWN_TIMEOUTS * self.options[self.names[0]].election_timeout[1]
         for process in self.alive():
             name = process.name
@@ -367,31 +367,31 @@ class GroupSimulation(Simulation):
     # Member processes and disks.
 
     def know(self, process: SimProcess) -> None:
-        """A process has begun on the disk at its place."""
+        """Record which disk a newly started process uses."""
         incarnation = process.replica.identity.incarnation
         self.incarnations[process.name] = incarnation
         self._ended_at.pop(incarnation, None)
         self._places[incarnation], self._members[incarnation] = process.name, process.member
 
     def silence(self, incarnation: int) -> float:
-        """How long nothing has run on that disk; 0 if something does."""
+        """Return how long no process has run on that disk, or 0 if one is running."""
         return self.timeline.now - self._ended_at.get(incarnation, self.timeline.now)
 
     def member_of(self, incarnation: int) -> str:
-        """Which member's disk it is; "" for none there ever was."""
+        """Return the name of the disk's member, or "" for an unknown disk."""
         return self._members.get(incarnation, "")
 
     def disks_of(self, name: str) -> list[int]:
-        """All disks there ever were of that member."""
+        """Return the incarnations of all disks that the member ever had."""
         return [incarnation for incarnation, member in self._members.items() if member == name]
 
     def place_of(self, incarnation: int) -> str | None:
-        """Where that disk is, if there still is such a disk."""
+        """Return the place of that disk, or None if it no longer exists."""
         place = self._places.get(incarnation)
         return place if place is not None and self.incarnations.get(place) == incarnation else None
 
     def holds(self, incarnation: int, index: int, term: int) -> bool:
-        """Whether that disk holds the entry, or held it when it was lost; one that lies may hold anything."""
+        """Return whether the disk holds the entry, or held it when it was lost. Always true for a damaged disk."""
         place = self.place_of(incarnation)
         if place is not None:
             return bool(self.atlas.harm(place)) or self.disks[place].view.holds(index, term)
@@ -407,7 +407,7 @@ class GroupSimulation(Simulation):
         return process
 
     def started_with(self, process: SimProcess) -> Membership:
-        """What its group is to it as long as its log is empty."""
+        """Return the membership that `process` uses while its log is empty."""
         start, identity = process.start, process.replica.identity
         peers = dict(start.peers)
         if start.join or identity.group_number or process in self.outsiders:
@@ -415,8 +415,10 @@ class GroupSimulation(Simulation):
         return membership_of(peers)
 
     def all_know(self, name: str) -> bool:
-        """Has every other voter on its disk which disk is at that place? Until then a lost one cannot be told from a
-        new one."""
+        """Return whether every other voter has durably recorded the incarnation of the disk at that place.
+
+        Until then, the group cannot distinguish a wiped member from a new one.
+        """
         newest, member = self.truth.configs.newest, self.members[name]
         if newest is None or any(self._may_bootstrap(place) for place in self.members if place != name):
             return False
@@ -437,7 +439,10 @@ class GroupSimulation(Simulation):
         return True
 
     def refused(self, process: SimProcess) -> None:
-        """Who has no log yet, and is told by a group that is founded already that it is none of it, founds no other."""
+        """Record that an existing group has rejected a process with an empty log.
+
+        It must not bootstrap another group.
+        """
         replica, by = process.replica, process.current_sender
         ours = by is not None and (same_cluster(by, replica.identity) or by.fingerprint == group_hash(self.group))
         told = by is not None and by.group_number and ours
@@ -445,7 +450,10 @@ class GroupSimulation(Simulation):
             self.outsiders.add(process)
 
     def _may_bootstrap(self, place: str) -> bool:
-        """Has whoever is there not met the group yet? With one that has lost its disk it might found another."""
+        """Return whether the process at `place` has yet to meet the group.
+
+        It could bootstrap another with a wiped member.
+        """
         process = self.processes.get(place)
         if process is None:
             return False
@@ -457,7 +465,10 @@ class GroupSimulation(Simulation):
         return self.processes[name]
 
     def revive(self, name: str) -> None:
-        """Start it, unless it lives or is out permanently. A disk that lies stays out, whoever asks for it."""
+        """Start the member unless it is running or must stay dead.
+
+        A disk with undetectable corruption never restarts.
+        """
         if self.live_process(name) is not None or name in self.stay_dead or self.disks[name].has_hidden_corruption:
             return
         crash_countdown = -1
@@ -477,8 +488,10 @@ class GroupSimulation(Simulation):
             self.truth.fail(f"{name} cannot start: {error!r}")
 
     def _change_peers(self, name: str) -> None:
-        """Once there is a group, whoever starts a member again may tell it of others than at first; but what is given
-        at a start wins over the log, so nobody gives an address that was one of the past, or is about to be."""
+        """Sometimes restart a member of an existing group with different `peers`.
+
+        These override the addresses in the log, so outdated addresses, and those about to change, are omitted.
+        """
         chance, process = self._starting.random(), self.processes.get(name)
         newest = self.truth.configs.newest
         if process is None or newest is None or not process._directory.group_number:
@@ -491,7 +504,8 @@ class GroupSimulation(Simulation):
             peers = {each: record.address for each, record in members if self._starting.random() < 0.7}
         believed = newest[1].members.get(self.members[name])
         if believed is not None and believed.address != address_of(name):
-            # It was taken for one that was added elsewhere. Nobody can find it here, so it has to know somebody.
+            # The group took this disk for a member that was added elsewhere. No peer can find it here, so it needs
+            # their addresses.
             peers = {each: record.address for each, record in newest[1].members.items()}
         for _, membership in [newest, *self.truth.configs.in_log(process)]:
             for each, record in membership.members.items():
@@ -511,7 +525,10 @@ class GroupSimulation(Simulation):
         return error
 
     def _check_recovery(self, name: str, harm: str) -> None:
-        """It found what its disk had kept; or it says that the disk is damaged, which only a harmed one may be."""
+        """Check that the member recovered everything that was durable.
+
+        Only a damaged disk may be reported as damaged.
+        """
         process = self.live_process(name)
         if process is None:
             return
@@ -541,7 +558,7 @@ class GroupSimulation(Simulation):
         self.lock_clients.died(process)
         self.failing.discard(name)
         if self.disks[name].has_hidden_corruption:
-            # It would be believed, and nobody could know better: such a machine is replaced.
+            # No member could detect the corruption, so the machine must be replaced.
             self._out(name, "its disk lies, and no later record says so")
         elif not self.calm or name not in self.stay_dead:
             self._later(name)
@@ -569,8 +586,7 @@ class GroupSimulation(Simulation):
         super().stopped(process)
 
     def schedule_crash(self, name: str, crash_countdown: int, down: float) -> None:
-        """Crash it after `crash_countdown` more commands and file operations, and start it again `down` seconds
-        later."""
+        """Crash the member after `crash_countdown` more commands and file operations. Restart it in `down` seconds."""
         process = self.live_process(name)
         if self.calm or process is None:
             return
@@ -582,19 +598,19 @@ class GroupSimulation(Simulation):
         self.timeline.after(down, self.revive, name)
 
     def replace_disk(self, name: str) -> None:
-        """Everything on it is gone."""
+        """Replace the disk at that place with an empty one."""
         incarnation = self.incarnations.pop(name, 0)
         if incarnation:
             self._gone_disks[incarnation] = self.disks[name], self.atlas.harm(name)
         self.disks[name] = SimDisk()
         self.atlas.new_disk(name)
         first = self.first_starts.get(name, self.starts[name])
-        # Nobody who knows of a group has an empty disk found another, alone.
+        # An operator who knows that the group exists would not let a single empty disk bootstrap another.
         alone = len(first.peers) == 1 and self.truth.configs.newest is not None
         self.starts[name] = replace(first, join=first.join or alone)
 
     def transfer(self, process: SimProcess, to: str | None) -> bool:
-        """Whether it began."""
+        """Start a leadership transfer, and return whether it started."""
         if process.paused_until > self.timeline.now:
             return False
         process.replica.now = process.local()
@@ -610,7 +626,7 @@ class GroupSimulation(Simulation):
         super().jump(name, seconds)
 
     def _send_perhaps_later(self, source: str, target: str, frame: bytes) -> None:
-        """As the network does; but acknowledgements of renewals are held up, for longer than a lease lasts, or less."""
+        """Send a frame, but sometimes delay a renewal's acknowledgement, possibly for longer than a lease lasts."""
         leaves, self.acknowledgement_leaves = self.acknowledgement_leaves, False
         chance, part = self._acknowledgements.random(), self._acknowledgements.random()
         if leaves and not self.calm and chance < self.knobs.acknowledgements_late:
@@ -631,11 +647,11 @@ class GroupSimulation(Simulation):
     def heal(self) -> None:
         if not self.network.is_intact:
             super().heal()
-            # What was held may bring round trips of old.
+            # Frames that were held back may complete old round trips.
             self._cut_off_since.clear()
 
     def write(self, process: SimProcess, count: int) -> None:
-        """Plain writes that nobody in particular waits for."""
+        """Propose plain writes, and ignore their replies."""
         for _ in range(count):
             self.writes += 1
             key = f"w{self.writes % 3}"

@@ -80,7 +80,7 @@ class Hosts(Simulation):
         return self.processes[place].replica
 
     def vote(self, places):
-        """Wait until just the data directories at these places are the voters, and all of them know."""
+        """Wait until exactly the data directories at these places are the voters, and all of them know it."""
         wanted = {(self.members[place], self.replica(place).identity.incarnation) for place in places}
 
         def knows(core):
@@ -104,7 +104,7 @@ class Hosts(Simulation):
         return answers[0]
 
     def stop(self, place):
-        """As `Node.stop` with `leave_on_stop`."""
+        """Stop the member as `Node.stop` does with `leave_on_stop`."""
         process, deadline = self.processes[place], self.timeline.now + 3
 
         def look():
@@ -116,7 +116,7 @@ class Hosts(Simulation):
         self.call(place, lambda: (process.replica.temporary_demotion.leave(), self.timeline.after(0.002, look)))
 
     def shake(self, rng, steps, pause, other):
-        """Starts, crashes at any step, cuts, and `other(place)`."""
+        """Inject random starts, crashes, partitions and calls of `other(place)`. Then heal and start all members."""
         for _ in range(steps):
             place, chance = rng.choice(self.names), rng.random()
             for down in self.names:
@@ -190,7 +190,7 @@ def test_too_few_seeds_wait_and_report_the_missing_seeds():
 
 
 @pytest.mark.parametrize("third", [{"name": "a"}, {"name": "c", "join": True}])
-def test_a_seed_does_not_count_under_a_name_twice_or_if_it_only_joins(third):
+def test_a_seed_does_not_count_if_its_name_is_a_duplicate_or_it_only_joins(third):
     hosts = Hosts("ab")
     hosts.furnish("c", **third)
     hosts.up("abc").wait(30)
@@ -238,7 +238,7 @@ def test_a_duplicate_never_takes_the_vote(says, fate):
     assert not hosts.replica("x").core.log.last_index
 
 
-def test_a_successor_elsewhere_comes_in_once_the_name_is_free():
+def test_a_replacement_at_another_address_joins_once_the_old_member_is_removed():
     hosts = Hosts("abc").up("abc").vote("abc")
     hosts.kill("b")
     hosts.furnish("x", "b")
@@ -281,7 +281,7 @@ def test_a_duplicate_at_the_address_that_a_member_has_left_does_not_take_its_vot
 
 
 @pytest.mark.parametrize("seed", slow_after(1, range(4)))
-def test_of_five_voters_three_may_stop_at_once(seed):
+def test_three_of_five_voters_can_stop_at_the_same_time(seed):
     hosts = Hosts("abcde", seed=seed).up("abcde").vote("abcde")
     hosts.watcher.fewest = 3
     for place in "abc":
@@ -363,7 +363,7 @@ def test_a_voter_stops_accepting_for_registers_before_it_is_demoted():
         group.wait_until(lambda: demoted in acceptors(), 5.0)
 
 
-def test_nothing_new_is_sent_while_a_member_may_be_of_the_first_release():
+def test_no_newer_request_is_sent_while_a_member_may_run_the_first_release():
     said = []
     with Group(members=5, virtual=True, trace=said.append) as group:
         group.kill("e")

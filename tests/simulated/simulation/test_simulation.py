@@ -81,7 +81,7 @@ def test_an_eventful_seed(seed: int) -> None:
     Case(seed).run()
 
 
-#: Seeds that have failed, by what has to hold in each.
+#: Seeds that once failed, by the behaviour that each one checks.
 _REGRESSION_SEEDS = {
     "a change that was lost keeps nobody from replacing a member": 6000030,
     "a removal that needs force is given up": 7010473,

@@ -24,35 +24,35 @@ _ROUNDING = 1e-6
 
 
 class Violation(AssertionError):
-    """The group broke a promise."""
+    """The group violated an invariant."""
 
 
 class Truth:
     def __init__(self, sim: GroupSimulation) -> None:
         self.sim = sim
-        #: Who led each term (election safety), by the incarnation of its disk: names and places come and go.
+        #: The leader of each term (election safety). It is identified by its disk, because names and places are reused.
         self.leaders: dict[int, int] = {}
-        #: (term, voter's incarnation) to the name the vote went to, the candidate's own included.
+        #: By (term, voter's incarnation): the name of the candidate that got the vote, including its own.
         self.votes: dict[tuple[int, int], str] = {}
-        #: The same, to the incarnation of the candidate that counted it.
+        #: By the same key: the incarnation of the candidate that counted the vote.
         self.counted: dict[tuple[int, int], int] = {}
         self.configs = Configs(sim)
-        #: What is committed, and in which term that became known.
+        #: The committed batches, and the first index, commit term and commit time of each.
         self.golden: list[Batch] = []
         self._firsts: list[int] = []
         self._committed_in: list[int] = []
         self._committed_at: list[float] = []
-        #: The one true state, its hash at the end of each batch, and all changes of the config map.
+        #: The correct state, its hash at the end of each batch, and all changes of the config map.
         self.machine = Machine()
         self.hashes: dict[int, int] = {0: self.machine.state_hash}
         self.changes: list[KeyChange] = []
         #: (session, sequence): every reply that command was ever given.
         self.replies: dict[tuple[int, int], list[Any]] = {}
-        #: Told of each entry as it becomes certain: (index, batch, payload, outcome).
+        #: Callbacks for each committed entry, called with (index, batch, payload, outcome).
         self.on_entry: list[Any] = []
-        #: Told of each membership as it becomes certain.
+        #: Callbacks for each committed membership.
         self.on_membership: list[Any] = []
-        #: How often what is rare has happened.
+        #: How often each rare event has happened.
         self.happened: dict[str, int] = {}
 
     @property
@@ -74,7 +74,7 @@ class Truth:
     # What is committed.
 
     def extend(self, core: Core) -> None:
-        """A member has committed this far: from now on it is so."""
+        """Extend the committed log up to the commit index of `core`."""
         for batch in core.log.between(self.committed + 1, core.commit):
             self.golden.append(batch)
             self._firsts.append(batch.first)

@@ -12,16 +12,16 @@ from typing import Generic, TypeVar
 from coord.testing.memory_disk import MemoryDisk
 
 Result = TypeVar("Result")
-#: Every directory and file: the size of each file, and its bytes without the zeros at its end.
+#: Every directory and file, with each file's size and its bytes without trailing zeros.
 Picture = dict[str, tuple[int, bytes]]
 
 
 class CrashDisk(MemoryDisk):
     def __init__(self, capacity: int | None = None) -> None:
         super().__init__(capacity)
-        #: Files that were there, and whose size or bytes were asked for or got another name.
+        #: The preexisting files that were read or renamed, or whose size was requested.
         self.looked_into: set[str] = set()
-        #: What has come under these names since is new.
+        #: Paths that were created or replaced since then. Reading them reveals nothing about the crash state.
         self._new: set[str] = set()
 
     def _look_into(self, path: str) -> None:
@@ -56,10 +56,10 @@ class CrashDisk(MemoryDisk):
 
 
 class Seen(Generic[Result]):
-    """What came of a start on each disk."""
+    """A cache of the result of recovery for each disk."""
 
     def __init__(self) -> None:
-        #: For the names on a disk: the files a start then looked into, and what came of it for each of their contents.
+        #: By the file names on a disk, then by the files that recovery read, then by the digest of their contents.
         self._results: dict[tuple[str, ...], dict[tuple[str, ...], dict[bytes, Result]]] = {}
 
     def get(self, before: Picture) -> Result | None:
@@ -70,7 +70,7 @@ class Seen(Generic[Result]):
         return None
 
     def add(self, before: Picture, looked_into: set[str], result: Result) -> bytes:
-        """`before`: what the disk looked like before the start. Return a number of what the start saw of it."""
+        """Cache the result for the disk `before` recovery. Return a digest of the files that recovery read."""
         which = tuple(path for path in before if path in looked_into)
         digest = _digest(before, which)
         self._results.setdefault(tuple(before), {}).setdefault(which, {})[digest] = result

@@ -17,17 +17,17 @@ from support.storage_builders import PATH, content_of, meta_of
 
 
 class Lost(AssertionError):
-    """A recovery found less than was promised, or something nobody asked for, or refused to start."""
+    """A recovery lost acknowledged data, returned data that was never written, or refused to start."""
 
 
 @dataclass(frozen=True)
 class ModelState:
-    """What the stream says after a Persist: plain values, never changed."""
+    """The expected, immutable contents of storage after a Persist."""
 
     hard_state: HardState = field(default_factory=HardState)
     base: tuple[int, int] = (0, 0)
     batches: tuple[Batch, ...] = ()
-    #: The highest commit index said so far.
+    #: The highest commit index written so far.
     commit: int = 0
 
     @property
@@ -44,7 +44,7 @@ class ModelState:
         return ModelState(hard_state, base, (*batches, *persist.batches), max(self.commit, persist.commit))
 
     def begun_after(self, snapshot: tuple[int, int]) -> ModelState:
-        """This state where the log holds that entry; where it does not, one whose log begins there."""
+        """Return this state if its log has the snapshot's last entry, or else one whose empty log starts there."""
         if self.term_at(snapshot[0]) == snapshot[1]:
             return self
         return ModelState(self.hard_state, snapshot, (), self.commit)
@@ -55,7 +55,7 @@ class ModelState:
         return next((kept.term for kept in self.batches if kept.first <= index <= kept.last), None)
 
     def log_after(self, snapshot: tuple[int, int]) -> list[Batch] | None:
-        """The batches a recovery with this snapshot must return; None: this state cannot be met with it."""
+        """Return the batches that a recovery with this snapshot must return, or None if it cannot yield this state."""
         if self.base[0] > snapshot[0]:
             return None
         if self.term_at(snapshot[0]) != snapshot[1]:
@@ -65,7 +65,7 @@ class ModelState:
 
 @dataclass(frozen=True)
 class Found:
-    """What a start found on a disk; `refusal` when it did not start."""
+    """The result of a recovery. `refusal` has the reason if it refused to start."""
 
     refusal: str = ""
     hard_state: HardState = field(default_factory=HardState)
@@ -99,7 +99,7 @@ def open_with(
 def look(
     files: Files, mint: Callable[[], int], segment_bytes: int, path: str = PATH
 ) -> tuple[Found, DiskStorage | None]:
-    """Start on a disk; the storage is left open if it started. Any error but those that say so is a bug."""
+    """Recover from a disk, and return the result and the open storage. Any error except CoordError is a bug."""
     try:
         directory, storage = open_with(files, mint, segment_bytes, path)
         recovered = storage.recover()
@@ -117,16 +117,16 @@ def look(
 
 
 class Promises:
-    """What was asked of a disk, and how much of that was acknowledged."""
+    """The writes that were requested, and which of them were acknowledged."""
 
     def __init__(self) -> None:
-        #: Every state of the stream so far, oldest first; those from `acknowledged` on may be found.
+        #: The state after each Persist, oldest first. A recovery may find any from index `acknowledged` on.
         self.states = [ModelState()]
         self.acknowledged = 0
-        #: Index and term of every snapshot ever begun, and of those said to be kept, oldest first, at most two.
+        #: (index, term) of every snapshot ever started, and of the newest two that were saved, oldest first.
         self.begun: set[tuple[int, int]] = {(0, 0)}
         self.kept: list[tuple[int, int]] = []
-        #: Identities asked for; those from `known` on may be found. None: no directory was formatted yet.
+        #: The identities written. A recovery may find any from index `known` on. None is an unformatted directory.
         self.identities: list[StoredIdentity | None] = [None]
         self.known = 0
 
@@ -136,15 +136,20 @@ class Promises:
 
     @property
     def doubly_kept(self) -> bool:
-        """Two snapshots, and the log in between: the newest may rot. Not so after one pulled from beyond the log."""
+        """Whether two snapshots and the log between them exist, so that the newest may be corrupted without loss.
+
+        This is false after installing a snapshot from beyond the end of the log.
+        """
         if len(self.kept) < 2:
             return False
         possible = self.states[self.acknowledged :]
         return all(state.term_at(index) == term for state in possible for index, term in self.kept)
 
     def check(self, found: Found, *, newest_lost: bool = False) -> ModelState:
-        """Return the state that was found; Lost if it is none that may be. `newest_lost`: the newest snapshot rotted,
-        so the one before it will do."""
+        """Return the state that matches `found`, or raise Lost if no permitted state does.
+
+        With `newest_lost`, the newest snapshot was corrupted, so the previous one is acceptable.
+        """
         if found.refusal:
             raise Lost(f"it does not start: {found.refusal}")
         identities = self.identities[self.known :]
@@ -168,7 +173,7 @@ class Promises:
         )
 
     def adopt(self, found: Found, kept: list[tuple[int, int]]) -> ModelState:
-        """A start has reported this: from now on it is promised."""
+        """Check the result of a recovery, and treat it as acknowledged from now on."""
         state = self.check(found).begun_after(found.snapshot)
         self.states.append(state)
         self.acknowledged = len(self.states) - 1
@@ -185,6 +190,6 @@ def newest_snapshot(files: Files) -> str | None:
 
 
 def kept_on(files: Files, promises: Promises) -> list[tuple[int, int]]:
-    """Which of the snapshots ever begun are there under their final names, oldest first."""
+    """Return the newest two snapshots that exist under their final names, oldest first."""
     names = files.names(PATH)
     return sorted(one for one in promises.begun if one[0] and snapshot_name(one[0]) in names)[-2:]

@@ -26,16 +26,16 @@ from support.storage_builders import batch, open_storage, take_snapshot
 
 @dataclass(frozen=True)
 class Thoroughness:
-    """How much is looked at. The rare ones are done on every so many new disks, or at every so many points."""
+    """How thorough a run is. Each `*_every` check runs on one in that many new disks or crash points."""
 
-    #: As `crash_subsets` has them.
+    #: Arguments of `crash_subsets`.
     torn_step: int = 64
     whole_up_to: int = 6
-    #: Stop inside the start as well, before each of its file operations.
+    #: Also cut the power during recovery, before each of its file operations.
     nested_every: int = 10
-    #: Let the newest of two snapshots rot as well.
+    #: Also corrupt the newer of two snapshots.
     rot_every: int = 1
-    #: Let the process die and not the machine, start again, then cut the power.
+    #: Also kill only the process, recover, and then cut the power.
     kill_every: int = 3
     #: Hand the disk to `on_sample`.
     sample_every: int = 5
@@ -43,23 +43,24 @@ class Thoroughness:
 
 @dataclass
 class Counts:
-    """What was done."""
+    """Statistics of a run."""
 
     #: Moments at which the power was cut.
     points: int = 0
-    #: Disks checked, against what was promised at that moment; and how many different ones there were among them.
+    #: The disks that were checked against the model, and the number of distinct ones among them.
     checked: int = 0
     disks: int = 0
-    #: Of them: left by a cut inside a start; with a rotten snapshot; after a kill and a start.
+    #: The checked disks after a power cut during recovery, with a corrupt snapshot, and after a kill.
     nested: int = 0
     rotten: int = 0
     killed: int = 0
 
 
 class CrashRunner:
-    """Checks every disk a crash in one workload may leave. Lost: the first that breaks a promise.
+    """Checks every disk that a crash during one workload can leave.
 
-    `part` of `parts`: only every so many moments are looked at, so that several runs share the work.
+    Raises Lost for the first that fails. With `part` and `parts`, it checks only every `parts`-th crash point, so that
+    several runs can share the work.
     """
 
     def __init__(
@@ -79,9 +80,9 @@ class CrashRunner:
         self._part, self._parts = part, parts
         self._moments = 0
         self._seen = Seen[Found]()
-        #: Equal findings are kept once.
+        #: Interns equal results, so that their ids can be compared.
         self._findings: dict[Found, Found] = {}
-        #: Those that are as promised at this moment, by their id.
+        #: The ids of the results that have passed the check at the current crash point.
         self._kept_its_promise: set[int] = set()
 
     def run(self, steps: int) -> Counts:
@@ -127,13 +128,13 @@ class CrashRunner:
             self._check(found, promises)
             return
         self.counts.disks += 1
-        # A disk after a power cut has nothing left to lose: what it may leave is itself.
+        # Copy the disk. After a power cut it has no unsynced data, so its only crash state is itself.
         untouched = next(crash_subsets(disk))
         found, storage = self._start(disk)
         found = self._findings.setdefault(found, found)
         key = self._seen.add(before, disk.looked_into, found)
         self._check(found, promises)
-        # By what is on the disk, not by its number: which are looked at closer does not depend on what came before.
+        # Select the extra checks by the disk's contents, so that they do not depend on the order of the disks.
         number, how = int.from_bytes(key[:4], "little"), self._thoroughness
         assert storage is not None
         self._stays(disk, found)
@@ -149,7 +150,7 @@ class CrashRunner:
         return look(disk, mint_from("after the crash"), self.workload.segment_bytes)
 
     def _found_on(self, disk: CrashDisk) -> Found:
-        """As `_start`, of a disk that may have been seen; it is not gone on with."""
+        """Like `_start`, but use the cache, and return only the result."""
         before = disk.picture()
         found = self._seen.get(before)
         if found is None:
@@ -159,14 +160,14 @@ class CrashRunner:
         return found
 
     def _stays(self, disk: CrashDisk, reported: Found) -> None:
-        """What a start has reported is on the disk: another power cut at once takes nothing of it away."""
+        """Check that `reported` is durable: recovery after another power cut must find the same."""
         for survivor in self._survivors(disk):
             again = self._found_on(survivor)
             if again != reported:
                 raise Lost(f"a start reported {reported}; after a power cut the next found {again}")
 
     def _goes_on(self, disk: CrashDisk, storage: DiskStorage, found: Found) -> None:
-        """More is written, over a roll, and a snapshot is taken; after a power cut all of it is there."""
+        """Check that storage works after recovery: writes into a new segment, and a snapshot, survive a power cut."""
         term, last = found.term + 1, found.last
         hard = HardState(term, "b")
         more = [batch(last + 1 + at, term, size=self.workload.segment_bytes // 3) for at in range(3)]
@@ -187,7 +188,7 @@ class CrashRunner:
             raise Lost(f"after a start it does not go on: {storage.failure}, durable {storage.durable()}")
 
     def _stop_inside_the_start(self, disk: CrashDisk, promises: Promises) -> None:
-        """Cut the power before every file operation of a start."""
+        """Cut the power before every file operation of a recovery."""
 
         def cut_here(kind: str) -> None:
             if kind in CHANGING:
@@ -200,7 +201,7 @@ class CrashRunner:
         disk.before = None
 
     def _rot(self, disk: CrashDisk, promises: Promises) -> None:
-        """Two snapshots are kept, and the log from the older one on: without the newest nothing is lost."""
+        """Corrupt the newest snapshot. The older snapshot and the log must still provide all data."""
         path = newest_snapshot(disk)
         assert path is not None
         disk.flip(path, disk.size(path) // 2, 0x10)
@@ -210,8 +211,10 @@ class CrashRunner:
         promises.check(found, newest_lost=True)
 
     def _kill_here(self, disk: CrashDisk, promises: Promises) -> None:
-        """The process dies and the machine lives. A start sees what the page cache shows; the power is cut before each
-        of its file operations, and at its end what it reports is promised."""
+        """Kill only the process, so that recovery sees the page cache, and cut the power before each of its operations.
+
+        The result of the completed recovery must be durable.
+        """
         hook, disk.before = disk.before, None
         twin = copy.deepcopy(disk)
         disk.before = hook

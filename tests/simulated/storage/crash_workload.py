@@ -22,7 +22,7 @@ from support.disk_faults import crash_subsets
 from support.storage_builders import batch, content_of, meta_of
 
 SIZES = (0, 20, 20, 20, 90, 200, 700)
-#: The workload goes on with at most so many bytes of the log after its newest snapshot: longer ones show nothing more.
+#: The workload takes a snapshot once this many bytes of log follow the last one. Longer logs test nothing new.
 LOG_BYTES = 2500
 
 
@@ -31,13 +31,13 @@ class PowerCut(BaseException):
 
 
 def mint_from(name: str) -> Callable[[], int]:
-    """Distinct non-zero numbers, the same in every run; other names, other numbers."""
+    """Return a deterministic source of distinct non-zero numbers. Each name gives a different sequence."""
     count = itertools.count(1)
     return lambda: int.from_bytes(hashlib.sha256(b"%s %d" % (name.encode(), next(count))).digest()[:8], "little") | 1
 
 
 class Workload:
-    """Drives a storage, and knows what it has promised. Deterministic: the seed decides."""
+    """Drives a storage, and tracks what it has acknowledged. The seed determines every step."""
 
     def __init__(self, seed: int, segment_bytes: int) -> None:
         self.rng = random.Random(seed)
@@ -50,16 +50,16 @@ class Workload:
         self.watch: Callable[[str], None] = lambda kind: None
         self._storage: DiskStorage | None = None
         self._directory: DataDirectory | None = None
-        #: How many states there were when the storage was opened: its Persists are numbered from there.
+        #: The index of the model's state when the storage was opened. Its Persists are numbered from there.
         self._before = 0
         self._lives = 0
-        #: Stop before so many more file operations that change something; below 0: not planned.
+        #: The number of modifying file operations until the next crash. Negative if no crash is planned.
         self._fuse = -1
 
     # -- What the runner asks -----------------------------------------------------------------------------------------
 
     def note_acknowledged(self) -> None:
-        """The storage may publish in the middle of a step: whatever it has is promised from that moment."""
+        """Record what the storage reports as durable. It may do so in the middle of a step."""
         if self._storage is not None:
             self.promises.acknowledged = max(self.promises.acknowledged, self._before + self._storage.durable())
 
@@ -73,7 +73,7 @@ class Workload:
         ]
         kinds = [step for step, _ in weighted]
         weights = [weight for _, weight in weighted]
-        # First each of them once, so that no seed leaves any out.
+        # Run each kind of step once early on, so that no seed omits any.
         first = [step for step, _ in weighted if step != self.stop_in_the_middle]
         for number in range(steps):
             step = first[number // 2] if number % 2 and number // 2 < len(first) else None
@@ -85,7 +85,7 @@ class Workload:
     # -- Steps: the log -----------------------------------------------------------------------------------------------
 
     def append(self) -> None:
-        """One group of Persists; some hold several batches, some a commit index, some a vote as well."""
+        """Write one group of Persists. Some have several batches, a commit index, or a vote."""
         made = []
         (last, term), hard = self._state.last, self._state.hard_state
         for _ in range(self.rng.choice([1, 1, 1, 2, 3, 4])):
@@ -114,7 +114,7 @@ class Workload:
         self._put(Persist(self._seq, after))
 
     def truncate(self) -> None:
-        """Another leader: a tail goes, another comes, in one Persist."""
+        """Replace the log's tail in one Persist, as a new leader would."""
         droppable = [one for one in self._state.batches if one.first > self._floor]
         if not droppable:
             self.append()
@@ -126,21 +126,21 @@ class Workload:
         self._put(Persist(self._seq, HardState(term), None, index, new))
 
     def idle(self) -> None:
-        """What the sync thread does when nothing comes: it writes down, without a sync, what is on disk."""
+        """Write a mark of the durable position without syncing it, as the idle sync thread does."""
         self._live._log.mark()
         if self.rng.random() < 0.5:
-            # What comes next may be too large for what is left of the segment.
+            # The next write may not fit into the rest of the segment.
             size = self.segment_bytes // 2
             self._put(Persist(self._seq, batches=[batch(self._state.last[0] + 1, self._term(), size=size)]))
 
     def prepare(self) -> None:
-        """What the sync thread does after a write: it sets room for the next segment aside."""
+        """Preallocate the next segment, as the sync thread does after a write."""
         self._live._log.prepare()
 
     # -- Steps: snapshots ---------------------------------------------------------------------------------------------
 
     def snapshot(self) -> None:
-        """Cut here, of something committed; other writes come in between."""
+        """Take a local snapshot of committed entries, sometimes with other writes in between."""
         newest = self.promises.snapshot[0]
         possible = [one for one in self._state.batches if one.last > newest]
         if not possible:
@@ -153,13 +153,13 @@ class Workload:
         self._live.compact(chosen.last)
 
     def half_snapshot(self) -> None:
-        """One that is begun and never finished."""
+        """Start a snapshot, and never finish it."""
         index, term = self._state.last[0] + 7, self._term()
         self.promises.begun.add((index, term))
         self._live.snapshot_writer(index, term).write_at(0, bytes(self.rng.choice([1, 300, 1000])))
 
     def install(self) -> None:
-        """One pulled from a leader that is far ahead, or of another history, takes the place of the log."""
+        """Replace the log with a snapshot from a leader that is far ahead or has a different history."""
         self._pull()
         index, term = self.promises.snapshot
         meta = meta_of(index, term, self._size_of(index))
@@ -169,7 +169,7 @@ class Workload:
         self._live.compact(index)
 
     def pull_and_stop(self) -> None:
-        """Pulled and saved, and the machine stops before the log says so."""
+        """Save a pulled snapshot, and crash before the log records it."""
         self._pull()
         self.reopen_killed()
 
@@ -193,7 +193,7 @@ class Workload:
         self._open()
 
     def stop_in_the_middle(self) -> None:
-        """The process or the machine stops inside another step, perhaps inside the start that follows."""
+        """Crash the process or the machine during another step, and perhaps again during the recovery."""
         inner = self.rng.choice(
             [
                 *[self.append, self.append, self.truncate, self.snapshot, self.install],
@@ -235,7 +235,7 @@ class Workload:
 
     @property
     def _floor(self) -> int:
-        """What may not be dropped any more."""
+        """The highest index that may no longer be truncated."""
         return max(self._state.commit, self.promises.snapshot[0], self._state.base[0])
 
     def _term(self) -> int:
@@ -281,7 +281,7 @@ class Workload:
     def _pull(self) -> None:
         last, floor = self._state.last[0], self._floor
         if last > floor and self.rng.random() < 0.4:
-            # The log goes on, but in another history.
+            # The log reaches the snapshot's index, but with a different term.
             self._save(self.rng.randint(floor + 1, last), self._term() + 1)
         else:
             self._save(last + self.rng.choice([1, 2, 20]), self._term() + self.rng.choice([0, 1]))
@@ -291,12 +291,12 @@ class Workload:
         self.promises.identities.append(replace(self._directory.identity, group_number=number))
 
     def _open(self) -> None:
-        """Start, and hold what the start reports for promised."""
+        """Recover, and treat the result as acknowledged."""
         self._lives += 1
         self.disk.before = self._before_operation
         directory, storage = open_with(self.disk, mint_from(f"life {self._lives}"), self.segment_bytes)
         if not directory.identity.has_log:
-            # Formatted just now, or before the log was begun: `recover` notes that it is there.
+            # The directory is new, or has no log yet. `recover` will set `has_log`.
             self.promises.identities.append(directory.identity)
             self.promises.known = len(self.promises.identities) - 1
             self.promises.identities.append(replace(directory.identity, has_log=True))
@@ -306,7 +306,7 @@ class Workload:
         self._before = len(self.promises.states) - 1
 
     def _stop(self, *, machine: bool) -> None:
-        """Everything in memory is gone; of what was not synced, with the machine, whatever chance takes."""
+        """Lose all memory. With `machine`, also lose a random part of the unsynced data."""
         self._storage = self._directory = None
         self.disk.before = None
         if machine:
@@ -322,5 +322,5 @@ class Workload:
             self._fuse -= self._fuse > 0
 
 
-#: The file operations that change something a crash may take back.
+#: The file operations whose effects a crash can undo.
 CHANGING = ("make_directory", "create", "write", "sync", "rename", "unlink", "sync_directory", "lock")

@@ -22,7 +22,10 @@ from support.storage_builders import PATH, appended, batch, fresh_storage, put, 
 
 @dataclass
 class Made:
-    """A directory, and every state its log went through: `states[n]` after n Persists, the last one acknowledged."""
+    """A data directory, and the history of its log.
+
+    `states[n]` is the state after n Persists, and all are acknowledged.
+    """
 
     disk: MemoryDisk
     states: list[ModelState]
@@ -36,14 +39,14 @@ class Made:
         return self.files("wal-")
 
     def again(self) -> MemoryDisk:
-        """A copy to be damaged."""
+        """Return a copy of the disk that a test can damage."""
         return next(crash_subsets(self.disk))
 
     def size(self, name: str) -> int:
         return self.disk.size(f"{PATH}/{name}")
 
     def records(self, name: str) -> list[WalRecord]:
-        """The whole records of a segment."""
+        """Return the intact records of a segment."""
         data = self.disk.read(f"{PATH}/{name}", 0, self.size(name))
         seed, records = read_segment_header(data).seed, list[WalRecord]()
         while True:
@@ -59,7 +62,10 @@ class Made:
 
 
 def directory(*, clean: bool, snapshots: int) -> Made:
-    """Three segments or more with every kind of record; `clean`: and marked as on disk. Up to two snapshots."""
+    """Build a directory with several segments, every kind of record, and up to two snapshots.
+
+    With `clean`, the log ends with a mark that declares it durable.
+    """
     disk, storage = fresh_storage()
     states = [ModelState()]
 
@@ -88,7 +94,7 @@ def directory(*, clean: bool, snapshots: int) -> Made:
 
 
 def start(disk: MemoryDisk) -> Found:
-    """What a start makes of it; any error but those that say so passes through."""
+    """Recover from the disk, and return the result. Errors other than CoordError propagate."""
     found, storage = look(disk, mint_from("damaged"), 600)
     if storage is not None:
         storage.close()
@@ -96,6 +102,6 @@ def start(disk: MemoryDisk) -> Found:
 
 
 def is_state(found: Found, state: ModelState) -> bool:
-    """Whether this is what a start of an undamaged disk in that state reports."""
+    """Return whether `found` is what recovery from an undamaged disk in `state` would return."""
     batches = state.log_after(found.snapshot)
     return found.hard_state == state.hard_state and list(found.batches) == batches and found.commit <= found.last

@@ -30,7 +30,7 @@ USUAL_STEPS = 30
 STEPS = 300 if ALL else USUAL_STEPS
 #: Each workload is split into this many tests, so that none reaches the hang timeout.
 PARTS = 60 if ALL else 1
-#: Every kind of thing a member does to its disk.
+#: Every kind of step in the workload.
 STEPS_TAKEN = {
     *("append", "vote", "truncate", "snapshot", "half_snapshot", "install", "pull_and_stop", "idle", "prepare"),
     *("group_number", "reopen_cleanly", "reopen_killed", "stop_in_the_middle"),
@@ -60,16 +60,16 @@ def test_every_crash_point_recovers(
     runner.on_sample = on_a_real_disk
     counts = runner.run(STEPS)
     report(capsys, counts, f"seed {seed}, segments of {segment_bytes} bytes, part {part + 1} of {PARTS}")
-    assert runner.workload.taken.keys() == STEPS_TAKEN, "the workload leaves something out"
+    assert runner.workload.taken.keys() == STEPS_TAKEN, "the workload omits a kind of step"
     assert counts.points > 40, "hardly any crash points"
     assert counts.disks > 100, "hardly any disks"
-    assert min(counts.nested, counts.killed) > 1000, "hardly any stops inside a start"
+    assert min(counts.nested, counts.killed) > 1000, "hardly any crashes during recovery"
     assert counts.rotten > 5, "hardly any rotten snapshots"
     assert on_a_real_disk.compared > 5, "hardly anything was compared with a real disk"
 
 
 class RealDisk:
-    """Some of the disks are copied to the file system, and must be found there as they are in memory."""
+    """Copies a sample of the disks to the real file system, and checks that recovery gives the same result there."""
 
     def __init__(self, directory: Path, segment_bytes: int) -> None:
         self.compared = 0
@@ -83,7 +83,7 @@ class RealDisk:
         for name in disk.names(PATH):
             (path / name).write_bytes(disk.read(f"{PATH}/{name}", 0, disk.size(f"{PATH}/{name}")))
         real, storage = look(OsFiles(), mint_from("after the crash"), self._segment_bytes, str(path))
-        assert real == found, f"what is in {sorted(disk.names(PATH))} reads otherwise from a real disk"
+        assert real == found, f"recovery of {sorted(disk.names(PATH))} differs on a real disk"
         assert storage is not None
         storage.close()
         self.compared += 1

@@ -36,12 +36,12 @@ def directories(*snapshots: int) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("made", cases)
 
 
-#: One snapshot makes no difference to the log that two do not make.
+#: A directory with one snapshot tests nothing about the log that one with two does not.
 for_segments = directories(0, 1, 2) if ALL else directories(0, 2)
 
 
 def damaged_or_whole(made: Made, name: str, at: int, what: str, found_in: list[str]) -> None:
-    """The verdict on a segment damaged at byte `at`; `found_in` collects how it was taken."""
+    """Damage a segment at byte `at`, check the recovery, and append the kind of its result to `found_in`."""
     disk = made.again()
     if what == "cut":
         truncate(disk, f"{PATH}/{name}", at)
@@ -58,18 +58,18 @@ def damaged_or_whole(made: Made, name: str, at: int, what: str, found_in: list[s
         found_in.append("unused")
         assert is_state(found, made.states[-1]), f"{where}: nothing was lost, but {found} was found"
         return
-    # Only the last segment may end early, and not below what the records that are left say was on disk.
+    # Only the last segment may end early, and it must keep every record that the remaining records declare durable.
     found_in.append("torn")
-    assert name == made.segments[-1], f"{where}: a hole in the log went unseen"
+    assert name == made.segments[-1], f"{where}: a gap in the log was not detected"
     left = [record for record in records if record.end <= at]
-    assert left, f"{where}: a segment without its first record went unseen"
+    assert left, f"{where}: the loss of a segment's first record was not detected"
     assert is_state(found, made.after(left[-1])), f"{where}: {found}, but the log held up to {left[-1].sequence}"
     statements = [record.durable for record in (left if what == "cut" else records)]
-    assert max(statements) <= left[-1].sequence, f"{where}: record {max(statements)} was on disk, and is not missed"
+    assert max(statements) <= left[-1].sequence, f"{where}: the loss of durable record {max(statements)} was missed"
 
 
 def harmed(made: Made, path: str, at: int) -> Iterator[tuple[MemoryDisk, str]]:
-    """Disks on which the file ends at byte `at`, or has another one there; and what was done."""
+    """Yield disks on which the file is truncated or changed at byte `at`, each with a description."""
     disk = made.again()
     truncate(disk, path, at)
     yield disk, "cut"
@@ -81,7 +81,7 @@ def harmed(made: Made, path: str, at: int) -> Iterator[tuple[MemoryDisk, str]]:
 
 
 def contents(disk: MemoryDisk) -> dict[str, bytes]:
-    """All files, but the one every start writes its process id into."""
+    """Return the contents of all files except LOCK, to which every start writes its process id."""
     paths = [f"{PATH}/{name}" for name in disk.names(PATH) if name != "LOCK"]
     return {path: disk.read(path, 0, disk.size(path)) for path in paths}
 
@@ -93,7 +93,7 @@ def test_every_length_of_every_segment(made: tuple[bool, int]) -> None:
     for name in directory_made.segments:
         for length in range(directory_made.size(name)):
             damaged_or_whole(directory_made, name, length, "cut", taken)
-    assert {"damage", "torn", "unused"} <= set(taken), "a kind of end never came up"
+    assert {"damage", "torn", "unused"} <= set(taken), "a kind of result never occurred"
 
 
 @for_segments
@@ -105,14 +105,14 @@ def test_every_byte_of_every_segment(made: tuple[bool, int], masks: tuple[int, .
         for at in range(directory_made.size(name)):
             damaged_or_whole(directory_made, name, at, str(masks[at % len(masks)]), taken)
     assert taken.count("damage") > 500
-    # The last record of all, when nothing after it says that it was on disk; the mark itself, when there is one.
+    # Only the last record can pass as torn, because no later record declares it durable. It may be the mark itself.
     last = directory_made.records(directory_made.segments[-1])[-1]
-    assert taken.count("torn") == last.end - last.start, "more than the very last record could be lost unseen"
+    assert taken.count("torn") == last.end - last.start, "more than the last record could be lost undetected"
 
 
 @directories(1, 2)
 def test_every_byte_and_every_length_of_every_snapshot(made: tuple[bool, int]) -> None:
-    """One that cannot be read loses nothing: the one before it, and the log, are enough."""
+    """A corrupt snapshot loses no data, because the previous snapshot and the log are enough."""
     directory_made = directory(clean=made[0], snapshots=made[1])
     names = directory_made.files("snapshot-")
     assert len(names) == made[1]
@@ -124,7 +124,7 @@ def test_every_byte_and_every_length_of_every_snapshot(made: tuple[bool, int]) -
                 where = f"{name} {what} at byte {at}"
                 assert not found.refusal, f"{where}: {found.refusal}"
                 whole = [one for one in directory_made.snapshots if not name.endswith(f"{one[0]:020d}")]
-                # The older one is only read when it is needed; the newest is never trusted unread.
+                # Recovery reads the older snapshot only if it needs it, and always verifies the newest.
                 newest = directory_made.snapshots[-1]
                 expected = {newest} if name != names[-1] else {whole[-1] if whole else (0, 0)}
                 assert found.snapshot in expected, f"{where}: snapshot {found.snapshot} was used"
@@ -138,7 +138,7 @@ def test_every_byte_and_every_length_of_the_identity(clean: bool) -> None:
     for at in range(made.size("identity")):
         for disk, what in harmed(made, path, at):
             before = contents(disk)
-            assert "is damaged or unreadable" in start(disk).refusal, f"{what} at byte {at}: whose it is was believed"
+            assert "is damaged or unreadable" in start(disk).refusal, f"{what} at byte {at}: damage not detected"
             assert contents(disk) == before, f"{what} at byte {at}: the directory was changed"
 
 

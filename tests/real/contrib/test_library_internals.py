@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from pathlib import Path
 from unittest.mock import MagicMock, Mock
 from urllib.parse import urlparse
 
@@ -24,6 +25,8 @@ from support.internals import relies_on
 from support.waiting import MAX_WAIT
 
 pytestmark = pytest.mark.newest
+
+PROGRAMS = Path(__file__).with_name("programs")
 
 
 def test_billiard():
@@ -54,35 +57,9 @@ def test_pyzmq(monkeypatch):
     assert link._extension_path() is None
 
 
-DJANGO = """
-from asgiref.sync import SyncToAsync
-from django import conf, db
-from coord.contrib.django._connections import closing_connections, forget_pools
-
-conf.settings.configure(DATABASES={
-    "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"},
-    "pooled": {"ENGINE": "django.db.backends.postgresql", "NAME": "unused", "OPTIONS": {"pool": True}},
-})
-for name in ("thread_sensitive_context", "context_to_thread_executor"):
-    value = getattr(SyncToAsync, name)
-    delattr(SyncToAsync, name)
-    with closing_connections(None):
-        db.connection.ensure_connection()
-    assert db.connection.connection is None
-    setattr(SyncToAsync, name, value)
-
-pooled = db.connections["pooled"]
-inherited = pooled.pool  # which is not opened
-forget_pools()
-assert pooled.pool not in (inherited, None)
-del type(pooled)._connection_pools
-forget_pools()
-assert pooled.pool is db.connections.create_connection("pooled").pool is None
-"""
-
-
 def test_django_and_asgiref_without_their_private_names(tmp_path):
-    done = subprocess.run([sys.executable, "-c", DJANGO], cwd=tmp_path, capture_output=True, text=True, check=False)
+    command = [sys.executable, PROGRAMS / "django_without_private_names.py"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("this version of asgiref") == done.stderr.count("connects without a pool") == 1
 

@@ -5,6 +5,7 @@ import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -26,6 +27,7 @@ from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
+PROGRAMS = Path(__file__).with_name("programs")
 WITH_STDLIB = ("coord.", "threading", "contextlib", __name__)
 
 
@@ -243,32 +245,7 @@ def test_a_with_statement(create):
 @pytest.mark.posix
 def test_real_signals_leak_no_mutex():
     """A profile function only imitates the places at which Python runs signal handlers."""
-    source = """
-import signal
-from coord._platform.mutexes import new_lock, new_rlock
-from coord._platform.statements import InterruptSafeCondition
-
-def use(mutex):
-    signal.setitimer(signal.ITIMER_REAL, 0.0001)
-    while True:
-        with mutex:
-            pass
-
-signal.signal(signal.SIGALRM, signal.default_int_handler)
-leaks = 0
-for create in [new_lock, new_rlock, InterruptSafeCondition] * 300:
-    mutex = create()
-    try:
-        use(mutex)
-    except KeyboardInterrupt:
-        try:
-            mutex.release()
-            leaks += 1
-        except RuntimeError:
-            pass
-print(leaks)
-"""
-    assert run("-c", source) == "0\n"
+    assert run(str(PROGRAMS / "interrupted_mutexes.py")) == "0\n"
 
 
 @pytest.mark.parametrize("has_gevent", [False, True])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -13,36 +14,7 @@ from support.waiting import LONG_WAIT, MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
-APPLICATION = """
-import os
-
-import celery
-import flask
-
-import coord
-import coord.contrib.celery
-import coord.contrib.flask
-
-here = coord.from_env(data_dir="unused")
-here.default_timeout = 60
-here.config["parent"] = os.getpid()
-tasks = celery.Celery(broker="memory://")
-web = flask.Flask(__name__)
-if os.environ["FRAMEWORK"] == "gunicorn":
-    coord.contrib.flask.Coord(here, web)
-
-
-@web.get("/")
-def count():
-    with here.lock("count"):
-        here.config["count"] = value = here.config.get("count", 0, linearizable=True) + 1
-    return {"pid": os.getpid(), "count": value}
-
-
-@celery.signals.worker_process_init.connect
-def count_in_child(**_):
-    here.config[f"children/{os.getpid()}"] = count()
-"""
+PROGRAMS = Path(__file__).with_name("programs")
 
 
 @pytest.mark.parametrize("threads", slow_after(1, ["native", "gevent"]))
@@ -60,7 +32,7 @@ def test_the_program_that_runs_on_every_deployment(url, group, tmp_path):
 
 @pytest.fixture
 def serve(url, group, tmp_path):
-    (tmp_path / "application.py").write_text(APPLICATION)
+    shutil.copy(PROGRAMS / "counting_application.py", tmp_path / "application.py")
     variables = {"COORD_ENDPOINTS": url, "COORD_GROUP": group, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
     return lambda *command: Server(tmp_path, *command, variables={**variables, "FRAMEWORK": command[0]}, cwd=tmp_path)
 

@@ -14,6 +14,8 @@ import coord
 from coord.cli import commands
 from support.checkout import ROOT, search_path
 
+PROGRAMS = Path(__file__).with_name("programs")
+
 
 def run(
     script: str, *arguments: object, flags: tuple[str, ...] = (), path: str | None = None, workdir: Path | None = None
@@ -122,35 +124,11 @@ def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> 
         assert last_line.startswith("ImportError") and message in last_line
 
 
-FORK = """
-import os, signal, sys, threading, coord
-from coord._platform import forks
-forks._IMPORT_STALL_SECONDS = 60.0
-under_way, forking = threading.Event(), threading.Event()
-class Slow:
-    def find_spec(name, path=None, target=None):
-        if name == "coord._backends.etcd.engine":
-            under_way.set()
-            forking.wait(60)
-sys.meta_path.insert(0, Slow)
-thread = threading.Thread(target=coord.Client, args=["etcd://127.0.0.1:1"])
-thread.start()
-under_way.wait()
-os.register_at_fork(before=forking.set)  # the youngest is called first
-child = os.fork()
-if not child:
-    signal.alarm(60)
-    coord.Client("etcd://127.0.0.1:1")
-    os._exit(0)
-print(os.waitpid(child, 0)[1])
-thread.join()
-"""
-
-
 def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
     """What its parent has half imported, a child could never import."""
     pytest.importorskip("urllib3")
-    assert run(FORK, flags=("-Wignore:This process",)) == "0\n"
+    script = (PROGRAMS / "fork_during_etcd_import.py").read_text()
+    assert run(script, flags=("-Wignore:This process",)) == "0\n"
 
 
 ANNOTATIONS = """

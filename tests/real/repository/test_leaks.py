@@ -1,9 +1,10 @@
-"""Tests for `support.leaks`, which run pytest on a small generated suite."""
+"""Tests for `support.leaks`, which run pytest on a small suite that leaks."""
 
 from __future__ import annotations
 
 import re
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -11,61 +12,12 @@ from support.checkout import ROOT, TESTS
 
 pytest_plugins = ("pytester",)
 
+PROGRAMS = Path(__file__).with_name("programs")
 CONFTEST = """
 from support import leaks
 
 leaks.GRACE_SECONDS = 0.5
 pytest_configure = leaks.register
-"""
-SUITE = """
-import gc, pathlib, subprocess, tempfile, threading
-import coord, pytest
-from support.waiting import until
-
-kept, never = [], threading.Event()
-
-@pytest.fixture(scope="class")
-def address():
-    with tempfile.TemporaryDirectory() as path, coord.Node("shared", bind=f"ipc://{path}/a", registry=None):
-        yield f"ipc://{path}/a"
-
-def test_thread():
-    threading.Thread(target=never.wait, name="coord-forgotten", daemon=True).start()
-
-def test_child():
-    kept.append(subprocess.Popen(["sleep", "61"]))
-
-def test_orphan():
-    process = pathlib.Path("/proc", subprocess.getoutput("sleep 62 > /dev/null 2>&1 & echo $!"))
-    # During its exec, a process has no environment by which the check could recognize it.
-    until(lambda: (process / "cmdline").read_bytes().startswith(b"sleep") and (process / "environ").read_bytes())
-
-def test_tidy():
-    assert kept[0].wait(60) < 0, "the leaked process was killed"
-
-class TestShared:
-    def test_client(self, address):
-        kept.append(coord.connect(address, name="forgotten"))
-
-    def test_last(self, address):
-        pass
-
-def test_finalizer():
-    class Hangs:
-        def __del__(self):
-            entered.set()
-            never.wait()
-
-    def collect():
-        gc.disable()
-        garbage = Hangs()
-        garbage.itself = garbage
-        del garbage
-        gc.collect()
-
-    entered = threading.Event()
-    threading.Thread(target=collect, daemon=True).start()
-    entered.wait()
 """
 
 
@@ -74,7 +26,7 @@ def test_a_leak_is_reported_with_the_test_that_caused_it(pytester, monkeypatch):
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     pytester.makeini(f"[pytest]\naddopts = --assert=plain\npythonpath = {TESTS} {ROOT}")
     pytester.makeconftest(CONFTEST)
-    pytester.makepyfile(test_suite=SUITE)
+    pytester.makepyfile(test_suite=(PROGRAMS / "leaking_suite.py").read_text())
     result = pytester.runpytest_subprocess("-p", "no:cacheprovider")
     output = result.stdout.str()
     result.assert_outcomes(passed=7, errors=5)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -13,10 +14,12 @@ from coord._platform import logs
 from coord._process import frameworks
 from coord._process.coordinators import serving
 from real.contrib.serving.declarations import declare, script
+from support.server import run
 from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
+PROGRAMS = Path(__file__).with_name("programs")
 UNSERVED = "No process serves election 'leader', schedule 'job', shards 'items'"
 
 
@@ -68,37 +71,9 @@ def test_the_variable_overrides_start(here, monkeypatch, caplog):
     assert not ran
 
 
-CHILD = """
-import logging, multiprocessing, os, sys, threading
-import coord
-from coord._process.coordinators import serving
-
-serving.UNSERVED_SECONDS = 0.3
-here, reported = coord.from_env(data_dir="data"), threading.Event()
-logger = logging.getLogger("coord.host")
-logger.addFilter(lambda record: "No process serves" in record.getMessage() and reported.set())
-
-def child():
-    here.on_leader(lambda leadership: (print("served", flush=True), reported.set()))
-    here.config.get("key")
-    print("waited", reported.wait(60), flush=True)
-
-if sys.argv[1] == "pool":
-    os.environ["COORD_SERVE"] = "1"
-    with multiprocessing.get_context("fork").Pool(1) as pool:
-        pool.apply(child)
-else:
-    here.start()
-    if os.fork():
-        os.wait()
-    else:
-        child()
-"""
-
-
 @pytest.mark.parametrize("kind", ["fork", "pool"])
 def test_a_child_inherits_neither_start_nor_the_variable_of_its_pool_and_has_no_fallback(directory, kind):
-    assert script(directory, CHILD, kind).split() == ["waited", "True"]
+    assert run(str(PROGRAMS / "unserved_child.py"), kind, directory=directory).split() == ["waited", "True"]
 
 
 def test_a_connected_handle_reports_its_work_until_another_process_serves(here, directory, caplog):

@@ -15,9 +15,12 @@ from coord._features.calls.caller import caller_of
 from coord._process import frameworks, gunicorn
 from coord._process.coordinators import serving
 from real.contrib.serving.declarations import declare, script
+from support.server import run
 from support.waiting import until
 
 pytestmark = pytest.mark.newest
+
+PROGRAMS = Path(__file__).with_name("programs")
 
 
 @pytest.mark.parametrize(
@@ -155,34 +158,6 @@ def test_stop_gives_a_job_the_whole_timeout_and_reports_it(directory, caplog, vo
     assert "these jobs did not finish within 1 s and may run again elsewhere: slow" in caplog.text
 
 
-DURING_IMPORT = """
-import importlib, sys, types
-from coord._client.loop import Loop
-from coord._platform import forks, green_threads
-from coord._process import exit_threads, frameworks, shutdown
-
-def inspect(frame, event, argument):
-    if frame.f_code.co_name != "<module>" or frame.f_globals.get("__name__") not in names:
-        return None
-    seen.add(frame.f_globals["__name__"])
-    assert frameworks.role() is None
-    assert frameworks._task_child() is None  # `role` hides its errors
-    assert not forks.is_multiprocessing_child()
-    assert not exit_threads.has_children()
-    assert not green_threads.is_gevent_patched()
-    assert not Loop.must_not_wait(types.SimpleNamespace(dispatcher=types.SimpleNamespace(thread=None)))
-    green_threads.on_this_hub(print)
-    shutdown._hook_into_child_exit()
-    return inspect
-
-seen = set()
-sys.settrace(inspect)
-for name in names:
-    importlib.import_module(name)
-print(*sorted(seen))
-"""
-
-
 @pytest.mark.parametrize(
     "names",
     [
@@ -194,7 +169,7 @@ print(*sorted(seen))
 def test_a_module_that_another_thread_is_importing_is_not_inspected(directory, names):
     """Another thread may run at any line of an import. Flask's debugger imports multiprocessing after coord's start."""
     pytest.importorskip(names.split()[-1])
-    assert script(directory, f"names = {names.split()}{DURING_IMPORT}").strip() == names
+    assert run(str(PROGRAMS / "inspect_during_import.py"), *names.split(), directory=directory).strip() == names
 
 
 def test_any_error_in_a_framework_only_hides_the_role(monkeypatch):

@@ -8,6 +8,7 @@ import queue
 import threading
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar, copy_context
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ from support.waiting import MAX_WAIT, until
 
 pytestmark = pytest.mark.newest
 
+PROGRAMS = Path(__file__).with_name("programs")
 KINDS = {"schedule": "schedule", "on_elected": "election", "on_revoked": "election", "shard": "shard"}
 #: "lambda" is a regular function that returns a coroutine.
 STYLES = ["sync", "async", "lambda"]
@@ -340,67 +342,9 @@ def test_a_blocked_log_handler_does_not_keep_a_failed_run_from_ending(applicatio
         logging.getLogger("coord").removeHandler(handler)
 
 
-SENTRY = """
-import asyncio, contextlib, logging, sys, time
-import sentry_sdk
-from sentry_sdk.integrations.logging import LoggingIntegration
-from sentry_sdk.integrations.threading import ThreadingIntegration
-import coord, coord.aio
-
-events = []
-
-class InMemory(sentry_sdk.transport.Transport):
-    def capture_envelope(self, envelope):
-        if (event := envelope.get_event()) and "exception" in event:
-            events.append(event)
-
-integrations = [LoggingIntegration(event_level=logging.ERROR), ThreadingIntegration()]
-sentry_sdk.init("http://key@127.0.0.1:1/1", transport=InMemory, integrations=integrations, default_integrations=False)
-logging.basicConfig(level=logging.INFO, handlers=[logging.NullHandler()])
-here = coord.aio.open(data_dir=sys.argv[1], registry=None, lazy=True, mode="thread")
-
-@here.wrap_work
-@contextlib.contextmanager
-def isolated(work):
-    with sentry_sdk.isolation_scope() as scope:
-        scope.set_tag("kind", work.kind)
-        yield
-
-def fail(name):
-    sentry_sdk.set_tag(name, "yes")
-    logging.getLogger("app").info(name)
-    raise KeyError(name)
-
-async def fail_async(name):
-    fail(name)
-
-async def async_job():
-    fail("async-job")
-
-async def main():
-    with sentry_sdk.isolation_scope() as request:
-        request.set_tag("user", "alice")
-        here.sync.schedule("a", 1)(lambda: fail("job"))
-        here.schedule("b", 1)(async_job)
-        here.sync.on_leader(lambda leadership: fail("hook"))
-        here.shards("c", count=1).on_assigned(lambda shard: fail_async("shard"))
-        await here.start()
-        watch = here.sync.config.watch("k", callback=lambda event: fail("watch"))
-        await here.config.put("k", 1)
-    while len({event["exception"]["values"][0]["value"] for event in events}) < 5:
-        await asyncio.sleep(0.01)
-    await here.stop()
-
-asyncio.run(main())
-for event in events:
-    crumbs = [crumb["message"] for crumb in event["breadcrumbs"]["values"] if crumb["category"] == "app"]
-    print(*crumbs, *(f"{key}={value}" for key, value in sorted(event["tags"].items())))
-"""
-
-
 def test_sentry_gets_the_tags_of_the_failed_function_and_none_of_the_request(tmp_path):
     pytest.importorskip("sentry_sdk")
-    done = run_forked("-c", SENTRY, tmp_path / "data")
+    done = run_forked(PROGRAMS / "sentry_tags.py", tmp_path / "data")
     assert set(done.stdout.splitlines()) == {
         "job job=yes kind=schedule",
         "async-job async-job=yes kind=schedule",

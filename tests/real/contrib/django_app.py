@@ -1,4 +1,4 @@
-"""A Django project in one file, as `manage.py` and as a server's application; it counts its requests."""
+"""A Django project in one file, which counts its requests. It works both as `manage.py` and as a WSGI application."""
 
 from __future__ import annotations
 

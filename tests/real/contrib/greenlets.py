@@ -81,7 +81,7 @@ def main(directory: str) -> None:
         watch.close()
         led: list[int] = []
         node.on_leader(lambda leadership: led.append(leadership.token))
-        until(lambda: led, "it leads")
+        until(lambda: led, "the node leads")
         # The election timeout of QUICK is much shorter, so a member on a thread of this process would lose leadership.
         term, until_then = node.status().term, time.monotonic() + _BUSY_SECONDS
         while time.monotonic() < until_then:

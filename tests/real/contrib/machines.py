@@ -42,7 +42,7 @@ def unit_variables(hostname: str) -> dict[str, str]:
 
 
 class Machines:
-    """Numbers 1 to 3, at 127.0.0.1 to 127.0.0.3."""
+    """Starts the machines with the numbers 1 to 3, at 127.0.0.1 to 127.0.0.3."""
 
     def __init__(self, directory: Path, running: ExitStack) -> None:
         addresses = free_addresses()

@@ -61,7 +61,9 @@ def test_a_pool_works_and_one_beat_sends(directory: Path) -> None:
         # No task runs twice. Each leader may have recorded one task without sending it, because a signal stops Celery
         # at any point.
         left_out = range(len(beats) + 1)
-        until(lambda: sent_count(here) - sum(count for _, count in counts("count/")) in left_out, "each was done once")
+        until(
+            lambda: sent_count(here) - sum(count for _, count in counts("count/")) in left_out, "each task has run once"
+        )
         assert pool.stop() == 0, pool.log()
         assert "Traceback" not in pool.log()
 

@@ -42,7 +42,10 @@ class Beats:
         self.sent = []
 
     def start(self, entries, **settings):
-        """entries: for each name, an interval, a function that returns a schedule, or a dict of the entry's fields."""
+        """Start a scheduler, and return it.
+
+        entries: for each name, an interval, a function that returns a schedule, or a dict of the entry's fields.
+        """
         # It must be the current app, because entries from the schedule file read that app's clock.
         app = celery.Celery("jobs", broker="memory://", set_as_current=True)
         app.now = lambda: self.now.astimezone(app.timezone)

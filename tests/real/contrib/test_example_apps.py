@@ -49,7 +49,7 @@ def runs(server):
 
 
 def check_each_due_time_runs_once(server, data, migrated):
-    """migrated: the text that the application prints when it has migrated."""
+    """Check that workers run each due time once, and only after the migration has printed the text `migrated`."""
 
     def all_workers_serve():
         (job,) = json.loads(run("-m", "coord", "job", "ls", "-d", str(data), "-o", "json"))

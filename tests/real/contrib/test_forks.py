@@ -38,7 +38,7 @@ def by_gunicorn(directory: Path) -> tuple[Server, Ask]:
 
 
 def by_celery(directory: Path) -> tuple[Server, Ask]:
-    """Each process of the pool does one task, and is replaced."""
+    """Each process of the pool runs one task, and is replaced."""
     from real.contrib.broker import app_at
 
     options = ["--concurrency", "2", "--max-tasks-per-child", "1", "--without-gossip", "--without-mingle"]

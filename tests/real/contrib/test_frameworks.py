@@ -17,7 +17,7 @@ pytestmark = pytest.mark.newest
 def test_django(directory: Path) -> None:
     pytest.importorskip("django")
     assert "no issues" in run("-m", "real.contrib.django_app", "check", DATA=str(directory / "data"))
-    assert not (directory / "data").exists(), "a command starts nothing"
+    assert not (directory / "data").exists(), "a management command must not start the coordinator"
     with Server(
         directory, "gunicorn", "real.contrib.django_app", "--bind", "unix:{socket}", "--workers", "2"
     ) as server:
@@ -36,6 +36,6 @@ def test_flask_and_its_reloader(directory: Path) -> None:
         assert server.process.pid not in served
         with coord.open(data_dir=server.data, registry=None) as here:
             assert here.config["count"] == requests
-        # The reloader process, which only watches the files.
+        # The reloader process only watches the source files, so it must not open the data directory.
         descriptors = Path(f"/proc/{server.process.pid}/fd").iterdir()
         assert not [each for each in descriptors if str(server.data) in os.readlink(each)]

@@ -18,7 +18,7 @@ Start = Callable[[str], Any]
 
 @contextmanager
 def group() -> Iterator[Start]:
-    """Starts a tooz coordinator with that id, on a group of one."""
+    """Yield a function that starts a tooz coordinator with the given member id, on a single-member group."""
     address = next(free_addresses())
     started: list[Any] = []
 
@@ -30,7 +30,7 @@ def group() -> Iterator[Start]:
 
     with coord.Node("a", bind=address, peers={"a": address}, group="jobs", registry=None):
         yield start
-        # Tooz takes a second for each.
+        # In parallel, because tooz takes a second to stop each coordinator.
         with ThreadPoolExecutor(len(started)) as pool:
             list(pool.map(lambda each: each.stop(), [each for each in started if each.is_started]))
 
@@ -50,7 +50,7 @@ def joining_and_deleting_a_group_exclude_each_other(start: Start) -> None:
     seen = set()
     for _ in range(30):
         one.create_group(b"g").get()
-        # Each works on a thread of its own.
+        # The calls race, because each coordinator runs its call on its own thread.
         joining, deleting = one.join_group(b"g"), other.delete_group(b"g")
         came = (outcome(joining), outcome(deleting))
         seen.add(came)

@@ -53,10 +53,10 @@ def before_a_write(client, monkeypatch, act):
     return around_a_write(client, monkeypatch, lambda send, request: (act(request), send())[1])
 
 
-# -- lost answers
+# -- lost responses
 
 
-def test_a_write_whose_answer_is_lost_happens_once(etcd):
+def test_a_write_whose_response_is_lost_is_applied_once(etcd):
     relay, lost = etcd.relay(), []
     config = etcd.connect(relay.address).config
 
@@ -68,7 +68,7 @@ def test_a_write_whose_answer_is_lost_happens_once(etcd):
 
     relay.filter = lose
     revision = config.put("k", 1)
-    assert config.entry("k").version == 1, "a write was doubled"
+    assert config.entry("k").version == 1, "a write was applied twice"
     assert lost and config.entry("k").revision == revision
 
 
@@ -84,7 +84,7 @@ def test_a_write_that_arrives_late_does_nothing(etcd, monkeypatch):
     assert client.config["k"] == 2, "an old write has overtaken a newer one"
 
 
-def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
+def test_the_outcome_is_unknown_if_both_the_response_and_the_session_are_lost(etcd, monkeypatch):
     def lose(send, request):
         send()
         kv.revoke(etcd.gateway, client.session.id, soon())
@@ -95,11 +95,11 @@ def test_an_answer_lost_with_the_session_is_unknown(etcd, monkeypatch):
     with pytest.raises(coord.OutcomeUnknown):
         client.config["k"] = 1
     client.config["later"] = 1
-    assert client.config.entry("k").version == 1, "a write was doubled"
+    assert client.config.entry("k").version == 1, "a write was applied twice"
 
 
 def test_a_retried_empty_write_is_not_answered_from_stale_local_state(etcd, monkeypatch):
-    """A server answers a transaction without operations from its own state. If that lags, it looks like a backup."""
+    """A server answers an empty transaction from its local state. A lagging state looks like a restore."""
 
     def lagging(server, path, request, *more):
         answer = exchange(server, path, request, *more)
@@ -128,7 +128,7 @@ def test_a_write_that_raised_unavailable_never_takes_effect(etcd):
         config.put_async("k", 1, timeout=0.3).result(MAX_WAIT)
     etcd.servers[0].start()
     config["later"] = 1
-    assert "k" not in config, "a write has happened that was said to have had no effect"
+    assert "k" not in config, "a write that raised Unavailable has taken effect"
 
 
 # -- locks
@@ -162,7 +162,7 @@ def test_a_partitioned_holder_stops_before_the_lock_delay_starts(etcd):
 
 
 def test_a_waiter_whose_lease_has_ended_queues_again(etcd):
-    """etcd's own recipe once told such a waiter that it had the lock."""
+    """etcd's own lock recipe once had a bug that granted the lock to such a waiter."""
     first, waiter = etcd.connect(), etcd.connect()
     hold, lock, ended = take(first), first.lock("lock"), waiter.session.id
     with ThreadPoolExecutor() as pool:
@@ -175,7 +175,7 @@ def test_a_waiter_whose_lease_has_ended_queues_again(etcd):
 
 
 @pytest.mark.parametrize("what", ["ttl", "ephemeral", "lock"])
-def test_no_key_is_left_without_a_lease_by_a_grant_that_has_expired(etcd, monkeypatch, what):
+def test_a_key_gets_a_new_lease_if_its_lease_expires_before_the_write(etcd, monkeypatch, what):
     def expire(request):
         expired.append(int(request["success"][1]["request_put"]["lease"]))
         kv.revoke(etcd.gateway, expired[0], soon())
@@ -373,7 +373,7 @@ def test_locks_writes_and_watches_survive_the_loss_of_the_leader(faults):
             one.result()
         entry = clients[0].config.entry("n")
         assert tokens == sorted(set(tokens)), "tokens do not rise"
-        assert entry.value == entry.version == len(written), "a write was lost or doubled"
+        assert entry.value == entry.version == len(written), "a write was lost or applied twice"
         for watch in watches:
             assert [next(watch).revision for _ in written] == written, "a watch has a gap"
         assert all(hold.held() for hold in kept)
@@ -422,7 +422,7 @@ def test_tokens_rise_across_a_restored_backup(etcd, cluster):
     assert not hold.held() and take(etcd.connect(options=STEADY)).token > token, "an old token is still the newest"
 
 
-def test_a_raised_epoch_holds_for_running_clients_and_never_falls(etcd):
+def test_a_raised_epoch_applies_to_running_clients_and_never_decreases(etcd):
     client = etcd.connect()
     epoch = (take(client).token >> EPOCH_SHIFT) + 5
     assert [raise_epoch(etcd.gateway, LAYOUT, least, soon()).number for least in (epoch, 1)] == [epoch, epoch]

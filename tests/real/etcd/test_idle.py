@@ -1,4 +1,4 @@
-"""The threads and requests of a client on etcd that has little to do."""
+"""An idle etcd client uses few threads and requests, and keeps working if it cannot start a thread."""
 
 from __future__ import annotations
 

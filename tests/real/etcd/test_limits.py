@@ -51,7 +51,7 @@ def test_a_request_over_one_and_a_half_megabytes(etcd, size):
         write(config, 3, "x" * 300_000)
 
 
-def test_listings_and_histories_larger_than_an_answer(etcd):
+def test_listings_and_histories_larger_than_one_response(etcd):
     config = etcd.connect().config
     for part in range(30):
         write(config, 20, "x" * 10_000, f"{part}/")
@@ -72,7 +72,7 @@ def test_a_full_etcd_refuses_writes_but_releases_locks():
 
 
 def set_space_alarm(etcd, action):
-    """Through etcd's gateway, but not through `Gateway`: etcd 3.4 answers without the header that it requires."""
+    """Activate or deactivate NOSPACE. `Gateway` cannot, because it requires a response header that etcd 3.4 omits."""
     request = {"action": action, "alarm": "NOSPACE", "memberID": etcd.servers[0].status()["header"]["member_id"]}
     with closing(HTTPConnection("127.0.0.1", etcd.servers[0].port, timeout=MAX_WAIT)) as connection:
         connection.request("POST", "/v3/maintenance/alarm", json.dumps(request))
@@ -127,7 +127,7 @@ def test_a_key_is_renewed_for_its_own_ttl_and_keeps_one_lease(etcd):
     config = etcd.connect().config
     config.put("k", 0, ttl=1000)
     revision = config.put("k", 1, ttl=1000)
-    assert len(etcd.call("lease/leases")["leases"]) == 2, "the session's, and the key's"
+    assert len(etcd.call("lease/leases")["leases"]) == 2, "expected one lease for the session and one for the key"
     until(lambda: config.entries()[0].expires < 997)
     until(lambda: config.renew("k", 1000, revision=revision) or config.entry("k").expires > 997)
     assert config.entry("k").revision == revision

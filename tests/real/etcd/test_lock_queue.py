@@ -1,4 +1,4 @@
-"""Queues that are longer than the part which a waiter reads and watches."""
+"""A waiter on etcd reads and watches only part of a long queue, and still gets the lock in the right order."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ except coord.ConfigurationError as error:
 """
 
 
-def test_without_the_extra(tmp_path):
+def test_the_error_names_urllib3_if_it_is_not_installed(tmp_path):
     assert "pip install 'urllib3>=2.2'" in output(WITHOUT, tmp_path)
 
 
@@ -73,7 +73,7 @@ def test_tls_with_certificates_on_both_sides(tmp_path):
 
 
 def add_users(etcd):
-    """The user "app" may use the group "coord"."""
+    """Add the users "root" and "app". "app" may use only the group "coord"."""
     for name in ("root", "app"):
         etcd.call("auth/user/add", name=name, password="secret")
         etcd.call("auth/role/add", name=name)
@@ -124,7 +124,7 @@ def test_a_watch_that_etcd_cancels_resumes_or_raises(authenticated_etcd):
     watch = authenticated_etcd.connect(login(relay.address, "app:secret")).config.watch(
         conflate=False, timeout=MAX_WAIT
     )
-    # This ends the user's logins.
+    # This invalidates the user's tokens.
     root._backend._gateway.call("auth/user/changepw", {"name": "app", "password": "secret"}, soon())
     relay.reset()
     root.config["k"] = 1

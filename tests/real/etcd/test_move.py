@@ -165,7 +165,7 @@ def half_a_move(old):
     ],
     ids=lambda others: "-".join(other.__name__ for other in others),
 )
-def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
+def test_a_move_survives_an_interruption_before_each_request(shared_etcd, others):
     def meanwhile():
         for other in others:
             other(old)
@@ -193,7 +193,7 @@ def test_a_mover_is_stopped_before_each_request(shared_etcd, others):
     ],
     ids=["cut", "move", "undo-move"],
 )
-def test_an_undo_is_stopped_before_each_request(shared_etcd, step, others):
+def test_an_undo_survives_an_interruption_before_each_request(shared_etcd, step, others):
     def meanwhile():
         for other in others:
             other(old)
@@ -256,16 +256,16 @@ def test_waiters_get_moved_and_holders_keep_their_locks(old, as_client):
             old.new()
     assert old.undo().returncode == 0
     election.volunteer()
-    until(lambda: election.is_leader, "it is elected")
+    until(lambda: election.is_leader, "the candidate is elected")
     assert election.run(lambda leadership: "led") == "led"
     with pytest.raises(coord.Unavailable, match="move"):
         old.new()
 
 
-def test_a_job_that_runs_at_the_close_is_not_done_again(old):
+def test_a_job_that_is_running_when_the_old_group_closes_is_not_repeated(old):
     def job():
         moving = pool.submit(old.move)
-        until(lambda: not old.is_open(), "the close")
+        until(lambda: not old.is_open(), "the old group is closed")
         return moving
 
     with ThreadPoolExecutor() as pool:
@@ -273,7 +273,7 @@ def test_a_job_that_runs_at_the_close_is_not_done_again(old):
     assert old.new().once("report", key="today")(lambda: None).run().outcome == "done"
 
 
-def test_a_schedule_continues_in_etcd_without_repeating_the_run_at_the_close(old):
+def test_a_schedule_continues_in_etcd_without_repeating_the_run_that_overlapped_the_move(old):
     runs, closed = [], threading.Event()
 
     def job(due):
@@ -285,7 +285,7 @@ def test_a_schedule_continues_in_etcd_without_repeating_the_run_at_the_close(old
     ((path, before),) = old.node.config.items("coord/schedule/")
     with ThreadPoolExecutor() as pool:
         moving = pool.submit(old.move)
-        until(lambda: not old.is_open(), "the close")
+        until(lambda: not old.is_open(), "the old group is closed")
         closed.set()
         assert moving.result(MAX_WAIT).returncode == 0
     new = old.new()
@@ -305,14 +305,14 @@ def test_a_backfill_that_ends_during_the_move_is_recorded(old):
         backfill = pool.submit(job, due=due)
         assert started.wait(MAX_WAIT)
         moving = pool.submit(old.move)
-        until(lambda: not old.is_open(), "the close")
+        until(lambda: not old.is_open(), "the old group is closed")
         closed.set()
         assert moving.result(MAX_WAIT).returncode == 0
         assert backfill.result(MAX_WAIT)
     assert old.new().config[record_path("report", period_key(due.timestamp()))]["state"] == "done"
 
 
-def test_a_hold_can_be_ended_from_outside(shared_etcd):
+def test_an_operator_can_release_a_lock_that_blocks_the_move(shared_etcd):
     with SourceGroup(shared_etcd) as old:
         options = coord.Options(session_ttl=5.0, default_timeout=MAX_WAIT)
         client = old.enter_context(coord.Client(old.address, group=old.group, options=options))
@@ -347,7 +347,7 @@ def test_a_copy_of_the_directory_from_before_the_move_is_refused(old):
     assert "has data" in old.move().stderr and old.is_open()
 
 
-def test_of_two_targets_one_opens(old, etcd):
+def test_only_one_of_two_concurrent_targets_accepts_clients(old, etcd):
     assert paused(lambda: old.move("--to", etcd.address), 4, lambda: cut_before(old, "open"))
     for more in ([], ["--undo"]):
         assert "has no record of this group's move" in old.move("--to", etcd.address, *more).stderr

@@ -1,4 +1,4 @@
-"""Writes to keys that exist, which must find the keys' leases first."""
+"""Overwriting and deleting keys on etcd, which first requires a lookup of their leases."""
 
 from __future__ import annotations
 

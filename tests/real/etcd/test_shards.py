@@ -1,4 +1,4 @@
-"""Shards within the default limits of etcd."""
+"""A shard worker on etcd uses few watches, and limits its concurrent lock requests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def watches(client):
     return loop.call(lambda: len(loop.engine.watches), MAX_WAIT)
 
 
-def test_waiting_items_share_one_watch_and_none_waits_for_another(etcd):
+def test_waiting_items_share_one_watch_and_are_handed_over_independently(etcd):
     old, new, last = etcd.connect(name="old"), etcd.connect(name="new"), ITEMS - 1
     may_return, may_return_last = threading.Event(), threading.Event()
     first = Worker(

@@ -1,4 +1,4 @@
-"""A worker that repeats its usual work under new names, and prints what has grown as JSON.
+"""A worker that repeats its usual work under new names, and prints the resources that have grown, as JSON.
 
 It runs in a process of its own and in an empty directory, so that it counts nothing from other tests.
 """

@@ -32,10 +32,11 @@ class Row(NamedTuple):
     kill: int
     before: str
     after: str
-    #: Milliseconds, from the kill on, in which no write was acknowledged; and until each process had one.
+    #: In milliseconds after the kill: the longest gap without any acknowledged write, and the time until every
+    #: process had a write acknowledged.
     nobody: float
     some: float
-    #: Acknowledged up to now: all, and those to the key of all.
+    #: The numbers of writes acknowledged so far: to any key, and to the contended key `TOTAL`.
     writes: int
     total: int
 
@@ -48,7 +49,7 @@ class Acknowledgements:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        #: By process and key: how often, and when (seconds of the clock all processes share).
+        #: The number of acknowledgements by process and key, and their times on the clock that all processes share.
         self.count: dict[tuple[str, str], int] = defaultdict(int)
         self.times: dict[str, list[float]] = defaultdict(list)
         self.rested: set[tuple[str, str]] = set()
@@ -67,13 +68,13 @@ class Acknowledgements:
                     self.times[name].append(at)
 
     def first_after(self, name: str, moment: float) -> float | None:
-        """When its first write to its own key after that was acknowledged."""
+        """Return when the process `name` first had a write to its own key acknowledged after `moment`, or None."""
         with self._lock:
             times = self.times[name]
             return times[bisect_right(times, moment)] if times and times[-1] > moment else None
 
     def longest_pause(self, start: float, end: float) -> float:
-        """Seconds between those two in which nobody's write was acknowledged."""
+        """Return the longest gap in seconds, from `start` to `end`, in which no process had a write acknowledged."""
         with self._lock:
             within = sorted(at for times in self.times.values() for at in times if start < at < end)
         return max(after - before for before, after in pairwise([start, *within, end]))
@@ -116,7 +117,7 @@ class Campaign:
         ]
         after = self.host.member()
         enough = self._acknowledged.writes() + WRITES * len(survivors)
-        until(lambda: self._acknowledged.writes() >= enough or self._acknowledged.errors, "all to go on writing")
+        until(lambda: self._acknowledged.writes() >= enough or self._acknowledged.errors, "more writes")
         self._check(survivors)
         pause = self._acknowledged.longest_pause(moment, max(firsts))
         row = Row(
@@ -132,25 +133,25 @@ class Campaign:
         return row
 
     def finish(self) -> None:
-        """Stop writing, and compare what is there with what was acknowledged."""
+        """Stop writing, and compare the stored counters with the numbers of acknowledged writes."""
         survivors = self.host.alive
         for process in survivors:
             process.call("rest")
         writing = {(process.name, key) for process in survivors for key in (TOTAL, f"own/{process.name}")}
-        until(lambda: writing <= self._acknowledged.rested or self._acknowledged.errors, "all to rest")
+        until(lambda: writing <= self._acknowledged.rested or self._acknowledged.errors, "all writers have stopped")
         self._check(survivors)
         there, _ = survivors[0].call("entry", key=TOTAL, linearizable=True)
         reported = self._acknowledged.total()
         # Each killed process may have had one write in flight or not yet reported.
         assert reported <= there <= reported + self._kills, (
-            f"{reported} were acknowledged, {self._kills} killed, {there} there"
+            f"the total is {there}, after {reported} acknowledged increments and {self._kills} kills"
         )
         for process in survivors:
             own = f"own/{process.name}"
             found = process.call("entry", key=own, linearizable=True)
             value = 0 if found is None else found[0]
             reported = self._acknowledged.count[process.name, own]
-            assert value == reported, f"{own} is {value}, and {reported} times its one writer was told that it added 1"
+            assert value == reported, f"{own} is {value}, but {reported} increments were acknowledged"
 
     def _add(self, count: int) -> None:
         for process in self.host.launch(count):
@@ -163,7 +164,7 @@ class Campaign:
 
     def _check(self, survivors: list[HostProcess]) -> None:
         assert not self._acknowledged.errors, (
-            f"a call of a living process failed: {self._acknowledged.errors}\n{self.host.tails()}"
+            f"a call failed in a surviving process: {self._acknowledged.errors}\n{self.host.tails()}"
         )
         for process in survivors:
             session, states = process.call("session")

@@ -34,7 +34,7 @@ def checker(ignored: tuple[str, ...] = _INERT) -> Callable[[], None]:
     before = set(descriptors().items())
 
     def check() -> None:
-        # The pipe is that of `in_child`.
+        # The one expected descriptor is the pipe that `in_child` opens.
         kept = [name for _, name in set(descriptors().items()) - before if name not in ignored]
         assert [name.partition(":")[0] for name in kept] == ["pipe"], kept
 

@@ -23,7 +23,7 @@ SMALL = coord.Options(wal_segment_bytes=64 << 10, session_ttl=300.0, default_tim
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
-    """A directory with a short path: a Unix socket has about a hundred bytes for it."""
+    """A directory with a short path, because the path of a Unix socket is limited to about 100 bytes."""
     with tempfile.TemporaryDirectory(prefix="coord") as path:
         yield Path(path)
 

@@ -35,7 +35,7 @@ def a_child_that_never_calls_the_handle_gets_changes() -> None:
     here.config["flag"] = "old"
     here.config.watch("flag", callback=lambda event: flags.update({event.key: event.value}))
     until(lambda: flags, "the flag arrives")
-    in_child(lambda: until(lambda: flags["flag"] == "new", "it changes"), lambda: here.config.put("flag", "new"))
+    in_child(lambda: until(lambda: flags["flag"] == "new", "the new flag"), lambda: here.config.put("flag", "new"))
 
 
 @scenario
@@ -151,10 +151,10 @@ def the_child_joins_parties_and_takes_a_fixed_name_over() -> None:
         until(lambda: reports[-1] == {parent: 1, here.name: 1, "host": 2}, "the child is listed")
         here.config["joined"] = True
         key = "coord/party/p/host"
-        until(lambda: (entry := here.config.entry(key)) and entry.session == here.session.id, "it has the name")
+        until(lambda: (entry := here.config.entry(key)) and entry.session == here.session.id, "the takeover")
 
     in_child(lambda: None)
-    threading.Thread(target=lambda: (until(lambda: "joined" in here.config, "it joins"), fixed.leave())).start()
+    threading.Thread(target=lambda: (until(lambda: "joined" in here.config, "the child joins"), fixed.leave())).start()
     in_child(check)
 
 
@@ -232,7 +232,7 @@ def a_multiprocessing_child_warns_and_attaches_only_when_used() -> None:
     here.config.watch("k", callback=lambda event: values.put(event.value))
 
     def check() -> None:
-        until(lambda: "the watch on 'k'" in records.get(timeout=MAX_WAIT).getMessage(), "it warns")
+        until(lambda: "the watch on 'k'" in records.get(timeout=MAX_WAIT).getMessage(), "the warning")
         assert here._caller.loop is None
         here.config["k"] = 1
         assert take(values, 1) == [1]

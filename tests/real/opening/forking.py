@@ -36,7 +36,7 @@ Found = list[str]
 
 
 def expected(forked: bool) -> Found:
-    """forked: the child of a fork; others open the directories themselves."""
+    """Return a child's result for each case. A child that is not `forked` opens the directories itself."""
     return [
         "attached" if on_fork == "attach" or moment == "not started" or not forked else "ForkedError"
         for moment, on_fork in CASES
@@ -76,7 +76,7 @@ def _use(here: coord.Client) -> str:
 
 
 def child(directory: str, answers: Any) -> None:
-    """Of `multiprocessing`: it uses the module's `heres` if it was forked, else it opens its own."""
+    """Run in a `multiprocessing` child. Use the inherited `heres` after a fork, and otherwise open new coordinators."""
     answers.put(use(heres or [open_here(place(directory, *case)) for case in CASES]))
 
 

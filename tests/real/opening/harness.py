@@ -15,7 +15,7 @@ SMALL: dict[str, Any] = {"wal_segment_bytes": 64 << 10, "session_ttl": 300.0, "d
 
 
 class HostProcess(MemberProcess):
-    """One process. Of a group of one, if there are no `peers`."""
+    """One worker process. Without `peers` in its settings, it belongs to a single-member group."""
 
     def __init__(self, label: str, directory: Path, options: dict[str, Any], **settings: Any) -> None:
         super().__init__(label, {label: ""}, directory, options)
@@ -30,7 +30,7 @@ class ManyProcesses:
     process_class = HostProcess
 
     def __init__(self, directory: Path, options: dict[str, Any] | None = None, **settings: Any) -> None:
-        """settings: of `coord.open`."""
+        """`settings` are keyword arguments for `coord.open`."""
         self.directory = directory
         self._options = options or {}
         self._settings = settings
@@ -46,7 +46,7 @@ class ManyProcesses:
             process.close()
 
     def launch(self, count: int = 1, **settings: Any) -> list[HostProcess]:
-        """Start so many more, together; does not wait."""
+        """Start `count` more processes concurrently, without waiting for them."""
         made = []
         for _ in range(count):
             self._made += 1
@@ -59,7 +59,7 @@ class ManyProcesses:
         return made
 
     def start(self, count: int = 1, **settings: Any) -> list[HostProcess]:
-        """Start so many more; returns once all serve."""
+        """Start `count` more processes, and wait until they have all started."""
         made = self.launch(count, **settings)
         for process in made:
             process.wait_started()
@@ -78,7 +78,7 @@ class ManyProcesses:
 
         def only() -> HostProcess | None:
             running = self.running()
-            # Those were asked one after the other, so the member may have moved meanwhile.
+            # The processes were queried one after the other, so the member may have moved meanwhile.
             return running[0] if len(running) == 1 else None
 
         process: HostProcess = until(only, f"one process that runs the member\n{self.tails()}")
@@ -96,5 +96,5 @@ class ManyProcesses:
         return self.directory / "data"
 
     def left_over(self) -> list[str]:
-        """Sockets and their locks, in the data directory."""
+        """Return the attach sockets and their lock files that remain in the data directory."""
         return sorted(name for name in os.listdir(self.data) if "attach" in name)

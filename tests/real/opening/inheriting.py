@@ -21,7 +21,7 @@ def say(what: str, found: object) -> None:
 
 
 def main(directory: str) -> None:
-    # No pause of the machine ends a session, or a call.
+    # Long timeouts, so that a busy machine ends no session or call.
     options = replace(STEADY, session_ttl=300.0, default_timeout=60.0)
     here = coord.open(data_dir=directory, options=options, registry=None, on_fork="attach")
     config, lock, election = here.config, here.lock("x"), here.election("boss", lock_delay=0.0)
@@ -73,8 +73,8 @@ def main(directory: str) -> None:
         os.waitpid(grandchild, 0)
         grandchild = os.fork()
         if not grandchild:
-            # Nothing else is used there before.
-            say("grandchild's job", until(job, "it leads"))
+            # The job is this grandchild's first use of the handle.
+            say("grandchild's job", until(job, "the grandchild leads"))
             os._exit(0)
         os.waitpid(grandchild, 0)
         say("leader while the parent lives", led or "parent")

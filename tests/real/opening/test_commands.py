@@ -22,7 +22,7 @@ SHORT = {**SMALL, "heartbeat": 0.05, "election_timeout": [0.3, 0.6], "session_tt
 
 @pytest.fixture
 def host(directory: Path, request: pytest.FixtureRequest) -> Iterator[ManyProcesses]:
-    """Its options are `SMALL`, or what the test is parametrized with."""
+    """A machine whose options are `SMALL`, unless the test passes others as an indirect parameter."""
     with ManyProcesses(directory / "host", getattr(request, "param", SMALL), name="web") as processes:
         yield processes
 
@@ -50,10 +50,10 @@ def test_commands_reach_the_new_member_after_a_takeover(host: ManyProcesses, mod
         host.member().kill(number)
         # The exiting process may still accept one command, so retry until there is a response.
         answered = partial(run, "get", "turn", "--linearizable", "-d", str(host.data))
-        until(lambda: answered().stdout == f"turn {iteration}\n", "commands are taken again")  # noqa: B023
+        until(lambda: answered().stdout == f"turn {iteration}\n", "a command succeeds again")  # noqa: B023
     for process in host.alive:
         process.kill(signal.SIGTERM)
-    until(lambda: not [name for name in os.listdir(host.data) if name.startswith("control.sock")], "its last socket")
+    until(lambda: not [name for name in os.listdir(host.data) if name.startswith("control.sock")], "socket cleanup")
 
 
 def test_a_forked_child_keeps_no_control_socket(host: ManyProcesses) -> None:
@@ -69,7 +69,7 @@ def test_a_forked_child_keeps_no_control_socket(host: ManyProcesses) -> None:
         output("put", "k", "two", *at)
         watching.wait_for("two")
         member.kill(signal.SIGKILL)
-        until(lambda: run("leader", *at).returncode == 0, "the other one takes commands")
+        until(lambda: run("leader", *at).returncode == 0, "the other worker accepts commands")
         output("put", "k", "three", *at)
         watching.wait_for("three")  # the watch resumes only after its first connection has closed
         assert not is_gone(child)

@@ -42,7 +42,7 @@ def shared() -> Iterator[ManyProcesses]:
 
 @pytest.fixture
 def host(shared: ManyProcesses) -> ManyProcesses:
-    """Three processes, some of which may have lived through other tests. Each test has a lock of its own."""
+    """Three processes, some of which are reused from earlier tests. Each test therefore uses its own lock name."""
     shared.start(3 - len(shared.alive))
     return shared
 
@@ -63,7 +63,7 @@ def test_the_lock_of_a_dead_process_is_released(host: ManyProcesses) -> None:
         one, other = host.others()
         before = one.call("take", lock="dead")
         waiter = other.ask("take", lock="dead")
-        until(partial(other.call, "waiting", lock="dead"), "the heir waits")
+        until(partial(other.call, "waiting", lock="dead"), "the other process waits for the lock")
         moment = clock()
         os.kill(one.pid, signal.SIGKILL)
         assert waiter.result(MAX_WAIT) > before
@@ -196,7 +196,7 @@ def test_the_exit_watcher_reports_only_dead_local_processes() -> None:
 
 @needs_pidfd
 def test_a_process_that_proc_hides_is_not_dead(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As with hidepid=2, or ProtectProc=invisible of systemd."""
+    """/proc hides processes if it is mounted with hidepid=2, or under systemd's ProtectProc=invisible."""
     child, process = sleeper()
 
     def hidden(pid: int) -> int:
@@ -234,7 +234,7 @@ def test_a_client_cannot_forge_a_registry_entry(tmp_path: Path) -> None:
 
 
 def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
-    """It may run on a clone of this machine, which was made while it ran and has the same boot id."""
+    """The process may run on a clone of this running machine, which has the same boot id."""
     child, process = sleeper()
     with coord.Node("a", data_dir=tmp_path / "d", options=coord.Options(wal_segment_bytes=64 << 10)) as node:
         assert node._caller.loop is not None
@@ -252,7 +252,7 @@ def test_a_process_that_was_never_seen_here_is_not_dead(tmp_path: Path) -> None:
         assert says(process.pid, process.started) == process
         child.kill()
         child.communicate()
-        until(lambda: len(owners), "its death is noticed")
+        until(lambda: len(owners), "the member notices the child's death")
 
 
 def test_the_process_registry_survives_a_restart_and_stays_small(tmp_path: Path) -> None:
@@ -265,7 +265,7 @@ def test_the_process_registry_survives_a_restart_and_stays_small(tmp_path: Path)
     registry.add("b~1", other)
     assert registry.of(one) == ["a~1", "a~2"]
     with path.open("a") as file:
-        file.write("host 3 thirty c~1\nhost 4 4")  # not as it would be written; and cut off
+        file.write("host 3 thirty c~1\nhost 4 4")  # a malformed line, and a truncated one
     following = ProcessRegistry(str(path))
     assert following.begin() == {one, other}
     assert following.of(one) == ["a~1", "a~2"]

@@ -65,7 +65,7 @@ def test_a_replaced_data_directory_stays_untouched(opened: Opener, directory: Pa
     data.mkdir()
     os.utime(data, ns=(0, 0))
     until(lambda: not hold.held(), "the member has stopped")
-    assert data.stat().st_mtime_ns == 0, "a file was created there"
+    assert data.stat().st_mtime_ns == 0, "a file was created in the new directory"
 
 
 def test_the_member_restarts_if_its_directory_lock_is_deleted(opened: Opener, directory: Path) -> None:

@@ -181,7 +181,7 @@ def test_keys_from_variables(from_env, tmp_path):
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="platform: tomllib came with Python 3.11")
-def test_the_file_is_between_the_variables_and_the_defaults(from_env, tmp_path):
+def test_the_file_overrides_the_defaults_and_the_variables_override_the_file(from_env, tmp_path):
     (file := tmp_path / "coord.toml").write_text(f'data_dir = "file"\ngroup = "file"\nbind = "{MEMBER}"')
     found = chosen(from_env(data_dir="d", CONFIG=file, GROUP="variable"))
     assert found == {"DATA_DIR": "file", "GROUP": "variable", "BIND": MEMBER}

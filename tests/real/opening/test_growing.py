@@ -20,7 +20,7 @@ from support.waiting import until
 PAGE = read("fixed-machines")
 SECTION = PAGE.partition("## From one machine to three")[2].partition("\n## ")[0]
 QUICK = coord.Options(heartbeat=0.05, election_timeout=(0.5, 1.0), session_ttl=3.0)
-#: The startup check ends only through answers.
+#: With these timeouts, the startup check for another group ends only when the peers have responded.
 LONG_TIMEOUTS = coord.Options(election_timeout=(60.0, 70.0), session_ttl=300.0)
 #: An application that evaluates each line of its input, and prints the result. Meanwhile, it keeps taking a lock, and
 #: records each token in a file that all machines share.
@@ -174,7 +174,7 @@ def test_a_running_member_stops_when_it_meets_the_other_group(directory: Path) -
             worker.stop(0.1)
 
 
-def test_a_contradicted_member_starts_only_after_the_remedy(directory: Path) -> None:
+def test_a_member_whose_peers_form_another_group_starts_only_after_they_are_reset(directory: Path) -> None:
     with ExitStack() as running:
         machines = Machines(directory, running, "seeds")
         address = machines.others[0].cluster.members()[0].address

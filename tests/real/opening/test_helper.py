@@ -69,8 +69,8 @@ def test_a_dead_helper_is_restarted(opened: Opener) -> None:
     pid = helper_of(one)
     os.kill(pid, signal.SIGKILL)
     one.config["k"] = 2
-    assert hold.held(), "what the host holds is the host's"
-    # It serves a moment before its host knows that it runs.
+    assert hold.held(), "the lock belongs to the application, and must outlive the helper"
+    # The new helper serves requests shortly before the application records that it is running.
     until(lambda: one._backend._host.member is not None, "another helper")
     assert helper_of(one) != pid
 
@@ -98,15 +98,15 @@ def test_the_member_moves_out_of_a_busy_process(opened: Opener, monkeypatch: pyt
     monkeypatch.setattr(host_member, "_CHECK_SECONDS", 0.05)
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")  # other tests may have left child processes
     one, other = opened("a"), opened("a")
-    assert isinstance(one._backend._host.member, HostMember), "it begins on a thread"
+    assert isinstance(one._backend._host.member, HostMember), "the member must start on a thread"
     hold = one.lock("l").acquire()
     assert hold is not None
     one.config["k"] = 1
     with computing():
-        until(lambda: any(isinstance(each._backend._host.member, Helper) for each in (one, other)), "it has moved")
+        until(lambda: any(isinstance(each._backend._host.member, Helper) for each in (one, other)), "the move")
         other.config["k"] = 2
         assert one.config.get("k", linearizable=True) == 2
-        assert hold.held(), "what was held stays held"
+        assert hold.held(), "the move lost the lock"
     one.stop()
     assert other.lock("l").acquire() is not None
     assert other.config["k"] == 2
@@ -164,7 +164,7 @@ def test_the_member_stays_on_its_thread_if_no_helper_can_start(
     monkeypatch.setattr(spawn, "why_noticeable", lambda: "")
     one = opened("a")
     with computing():
-        until(lambda: "stays on its thread: the new interpreter could not load" in caplog.text, "it has tried")
+        until(lambda: "stays on its thread: the new interpreter could not load" in caplog.text, "the warning")
         one.config["k"] = 1
     assert isinstance(one._backend._host.member, HostMember)
 
@@ -205,7 +205,7 @@ def test_a_node_in_process_mode(directory: Path) -> None:
         assert registry.get_sample_value("coord_raft_is_leader", labels) == 1
         value = partial(registry.get_sample_value, labels=labels)
         until(lambda: value("coord_raft_applied_index") == node.status().applied_index, "the helper has reported")
-        until(lambda: value("coord_raft_entries_applied_total") and value("coord_loop_lag_seconds_count"), "it counts")
+        until(lambda: value("coord_raft_entries_applied_total") and value("coord_loop_lag_seconds_count"), "counters")
     assert registry.get_sample_value("coord_up", labels) is None
     with pytest.raises(coord.ConfigurationError, match="data_dir"):
         coord.Node("a", mode="process")
@@ -220,9 +220,9 @@ def test_the_helper_exits_when_its_worker_is_killed(directory: Path, how: signal
         pid = int((host.data / "LOCK").read_text())
         assert pid != member.pid
         member.kill(how)
-        until(lambda: gone(pid), "it ends")
+        until(lambda: gone(pid), "the helper exits")
         other.call("put", key="k", value=2)
-        until(lambda: other.call("runs"), "the other one runs the member")
+        until(lambda: other.call("runs"), "the other worker runs the member")
 
 
 def test_a_busy_application_causes_no_election(opened: Opener) -> None:

@@ -18,7 +18,7 @@ from support.fork_server import run_forked
 from support.ports import free_port
 from support.waiting import until
 
-#: Starts each program. `log` collects coord's warnings, and `compute_until` makes the process look CPU-bound.
+#: Precedes each program. `log` collects coord's warnings, and `compute_until` makes the process look CPU-bound.
 PRELUDE = """
 import logging, os, signal, socket, sys, threading, time
 from pathlib import Path

@@ -18,7 +18,7 @@ def test_all_handles_lose_their_locks(directory: Path, opened: Opener) -> None:
     one, other = opened(), opened()
     holds = [one.lock("one's").acquire(), other.lock("other's").acquire()]
     shutil.rmtree(directory / "data")
-    until(lambda: not any(hold and hold.held() for hold in holds), "both have let go")
+    until(lambda: not any(hold and hold.held() for hold in holds), "both handles have lost their locks")
     # A new member in that directory forms another group, which the old handles must not mistake for theirs.
     late = opened()
     assert late.lock("one's").acquire()
@@ -33,7 +33,7 @@ def test_a_node_stops_and_restarts_once_the_directory_is_back(directory: Path) -
         node.config["x"] = 1
         hold = node.lock("job").acquire()
         os.rename(path, directory / "elsewhere")
-        until(lambda: not hold.held(), "it lets go")
+        until(lambda: not hold.held(), "the node has lost its lock")
         with pytest.raises(coord.StorageError, match="deleted, moved or replaced"):
             node.config.get("x")
     os.rename(directory / "elsewhere", path)
@@ -47,7 +47,7 @@ def test_a_group_of_three_continues(directory: Path, opened: Opener) -> None:
     here = {name: opened(name, data_dir=directory / name, bind=peers[name], peers=peers) for name in "abc"}
     hold = here["a"].lock("job").acquire(timeout=MAX_WAIT)
     shutil.rmtree(directory / "a")
-    until(lambda: here["a"].home not in ("a", None), "it has another home")
+    until(lambda: here["a"].home not in ("a", None), "the handle attaches to another member")
     here["a"].config.put("x", 1, timeout=MAX_WAIT)
     assert hold.held()
     assert not here["b"].lock("job").acquire(timeout=0)

@@ -39,7 +39,7 @@ def selector(host: RecordingHost) -> HostSelector:
     selector.poll(0.0)
     assert list(selector.dialled) == [HERE]
     selector.found(HERE, 0.0)
-    assert selector.poll(0.0), "it is not said that nothing is dialled any more"
+    assert selector.poll(0.0), "poll() must report that the dialling has ended"
     selector.learn([("a", "tcp://127.0.0.1:3", True), ("b", OTHER, True), ("c", THIRD, True)], "b")
     return selector
 

@@ -50,7 +50,7 @@ Killed = Callable[..., None]
 
 
 class Neighbours:
-    """Members b and c in this process, and a, which is to die, in one of its own."""
+    """Runs members b and c in this process. Member a, which the tests kill, runs in a subprocess."""
 
     def __init__(self, directory: Path, stack: ExitStack, options: coord.Options) -> None:
         self.directory = directory
@@ -67,7 +67,7 @@ class Neighbours:
         settings = repr({"name": "a", "registry": None, **self.settings("a")})
         child = subprocess.Popen([sys.executable, "-c", MEMBER, make, settings, str(ttl), lock], stdin=-1, stdout=-1)
         assert child.stdout is not None and child.stdout.readline() == b"ready\n"
-        until(lambda: all("a" in self._known(node) for node in self.nodes), "the others know where it runs")
+        until(lambda: all("a" in self._known(node) for node in self.nodes), "b and c know a's process")
         return child
 
     @staticmethod
@@ -93,7 +93,7 @@ def test_the_lock_of_a_killed_member_is_released(short_directory: Path, make: st
         assert waiter.acquire(blocking=False) is None
         child.kill()
         child.communicate()
-        assert waiter.acquire(timeout=MAX_WAIT), "nobody vouched for its death"
+        assert waiter.acquire(timeout=MAX_WAIT), "no neighbour released the dead member's lock"
 
 
 def test_a_programs_lock_is_kept_until_its_lease_expires(short_directory: Path) -> None:
@@ -153,7 +153,7 @@ class Witness:
 
 @pytest.fixture
 def left(tmp_path: Path) -> Path:
-    """The directory of member a, of incarnation 1."""
+    """The data directory that member a has left behind, with incarnation 1."""
     directory = open_directory(str(tmp_path / "a"), group="coord", name="a", fingerprint=7, mint=lambda: 1)
     directory.close()
     return tmp_path / "a"

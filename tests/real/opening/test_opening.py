@@ -51,14 +51,14 @@ def test_a_lazy_handle_starts_at_its_first_use(opened: Opener, directory: Path) 
     job = lazy.leader_only("jobs")(lambda: "done")
     config, lock = lazy.config, lazy.lock("x")
     assert not (directory / "data").exists()
-    until(job, "it leads")
+    until(job, "the handle leads")
     assert config.get("k") is None
     with lock as hold:
         assert hold.held()
-    until(lambda: led == ["here"], "what was made before the start is good after it")
+    until(lambda: led == ["here"], "the hook that was registered before the start runs")
     opened("a")
     lazy.stop()
-    until(lambda: states, "its session has ended")
+    until(lambda: states, "the session has ended")
     with pytest.raises(coord.ClosedError):
         config["k"] = 1
 
@@ -117,7 +117,7 @@ def test_a_lazy_handle_stopped_during_its_start_leaves_nothing_running(opened: O
     lazy._backend._make_member = stopped_meanwhile
     with pytest.raises(coord.ClosedError):
         lazy.config["k"] = 1
-    assert runs(opened("a")), "nobody else has the directory"
+    assert runs(opened("a")), "the stopped handle still locks the directory"
 
 
 def test_a_lazy_handle_reports_a_failed_start_and_retries(opened: Opener, directory: Path) -> None:
@@ -218,15 +218,15 @@ def test_another_handle_takes_over_and_keeps_its_locks(opened: Opener) -> None:
     session = third.session.id
     seen: list[Any] = []
     third.config.watch("k/", callback=lambda event: seen.append(event.value))
-    until(lambda: len(seen) == 20, "the watch to see what is there")
+    until(lambda: len(seen) == 20, "the watch to deliver the existing keys")
     began = clock()
     first.stop()
     second.config["k/after"] = "after"
     print(f"stop and takeover: {1000 * (clock() - began):.0f} ms")
-    until(lambda: runs(second) != runs(third), "one of them to be done with starting it")
+    until(lambda: runs(second) != runs(third), "one handle to finish starting the member")
     assert hold.held() and third.session.id == session
     assert [third.config[f"k/{number}"] for number in range(20)] == list(range(20))
-    until(lambda: seen[-1] == "after", "the watch to go on")
+    until(lambda: seen[-1] == "after", "the watch to continue")
     assert len(seen) == 21
 
 
@@ -242,10 +242,10 @@ def test_a_call_in_the_middle_of_a_takeover_only_waits(opened: Opener) -> None:
 
     writer = threading.Thread(target=add)
     writer.start()
-    until(lambda: len(done) > 5, "writes before")
+    until(lambda: len(done) > 5, "writes before the takeover")
     first.stop()
     before = len(done)
-    until(lambda: len(done) > before + 5, "writes after")
+    until(lambda: len(done) > before + 5, "writes after the takeover")
     enough.set()
     writer.join()
     assert second.config["n"] == len(done) == done[-1]
@@ -261,7 +261,7 @@ def test_data_survives_a_stop_of_all_handles(opened: Opener, directory: Path) ->
 
 
 def test_handles_that_stop_together_close_their_sessions(opened: Opener) -> None:
-    """The process that runs the member stops first, while the other one still waits for its leader hook."""
+    """The process that runs the member stops first, while the other process still waits for its leader hook."""
     first, second = opened("a"), opened("a")
     begun, told, gone = threading.Event(), threading.Event(), threading.Event()
 
@@ -274,10 +274,10 @@ def test_handles_that_stop_together_close_their_sessions(opened: Opener) -> None
     worker = threading.Thread(target=second.election("e").run, args=(work,))
     worker.start()
     assert second.lock("l").acquire(timeout=5)
-    assert begun.wait(MAX_WAIT), "nobody leads"
+    assert begun.wait(MAX_WAIT), "the candidate was not elected"
     stopper = threading.Thread(target=second.stop, args=(MAX_WAIT,))
     stopper.start()
-    assert told.wait(MAX_WAIT), "the work is not told to stop"
+    assert told.wait(MAX_WAIT), "the leader's work was not asked to stop"
     first.stop()
     gone.set()
     stopper.join()
@@ -314,7 +314,7 @@ def test_a_machine_joins_an_existing_group(opened: Opener, directory: Path) -> N
         ({"name": "a", "group": "orders", "data_dir": ""}, coord.ConfigurationError, "data_dir=''"),
     ],
 )
-def test_other_arguments_than_the_first_are_refused(
+def test_a_second_handle_with_conflicting_or_invalid_arguments_is_rejected(
     opened: Opener, other: dict[str, Any], error: type[Exception], says: str
 ) -> None:
     first = opened("a", group="orders")
@@ -322,7 +322,7 @@ def test_other_arguments_than_the_first_are_refused(
     with pytest.raises(error) as caught:
         opened(**other)
     assert says in str(caught.value)
-    until(lambda: threading.active_count() <= threads, "what was refused to leave no thread behind")
+    until(lambda: threading.active_count() <= threads, "the threads of the rejected handle to end")
     first.config["x"] = 1
 
 
@@ -379,7 +379,7 @@ def test_restarts_on_a_broken_disk_back_off(opened: Opener, monkeypatch: pytest.
         opened("a")
     broken = False
     third.config["x"] = 1
-    until(lambda: runs(second) != runs(third), "one of them to be done with starting it")
+    until(lambda: runs(second) != runs(third), "one handle to finish starting the member")
 
 
 def test_a_failed_member_is_restarted(opened: Opener) -> None:
@@ -418,7 +418,7 @@ def test_a_path_that_is_too_long_gets_a_short_socket(opened: Opener, directory: 
 def test_a_file_system_without_sockets_gets_a_short_socket(
     opened: Opener, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As one that a virtual machine shares with its host."""
+    """A directory that a virtual machine shares with its host is an example of such a file system."""
     real = socket.socket.bind
 
     def bind(self: socket.socket, address: Any) -> None:
@@ -489,7 +489,7 @@ def test_concurrent_opens_start_one_member(directory: Path, opened: Opener) -> N
     for iteration in range(STARTS // 4):
         started: list[Opened] = []
         errors: list[BaseException] = []
-        # Not even the directory's parents are there.
+        # The parent directories do not exist either.
         path = directory / f"{iteration}" / "p" / "data"
         start = partial(_start, threading.Barrier(3), partial(opened, "a", data_dir=path), started, errors)
         threads = [threading.Thread(target=start) for _ in range(3)]
@@ -526,10 +526,10 @@ def test_repeated_starts_and_stops_leak_nothing(directory: Path, opened: Opener,
     before = counts()
     for _ in range(starts):
         opened("a", mode=mode).stop()
-    until(lambda: counts() == before, "nothing to be left of those that only attach")
+    until(lambda: counts() == before, "the attached handles to release their resources")
     keeper.stop()
     alone = counts()
     for _ in range(starts):
         opened("a", mode=mode).stop()
-    until(lambda: counts() == alone, "nothing to be left of those that run the member")
+    until(lambda: counts() == alone, "the handles that ran the member to release their resources")
     assert alone[0] < before[0] and alone[1] < before[1] and alone[2] == []

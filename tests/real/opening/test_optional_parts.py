@@ -139,7 +139,7 @@ def test_a_server_without_a_thread_releases_its_port(port, monkeypatch):
     socket.create_server(("127.0.0.1", port)).close()
 
 
-def test_a_failing_periodic_task_is_logged_once_and_costs_no_lock(opened, monkeypatch, caplog):
+def test_a_failing_periodic_task_is_logged_once_and_no_lock_is_lost(opened, monkeypatch, caplog):
     here = opened(mode="thread")
     with here.lock("held"):
         monkeypatch.setattr(ProblemMonitor, "__call__", fail)

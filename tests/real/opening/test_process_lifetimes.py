@@ -92,5 +92,5 @@ def test_a_running_leader_hook_keeps_its_lock_after_stop(directory: Path) -> Non
     assert read_line(process) == "gave it away\n"
     node = coord.Node("a", data_dir=directory / "data", registry=None, options=SMALL)
     with node, pytest.raises(coord.LockTimeout), node.election("boss").lead(timeout=0.5):
-        pytest.fail("two lead")
+        pytest.fail("there are two leaders")
     process.communicate()

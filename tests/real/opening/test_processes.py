@@ -1,7 +1,7 @@
 """Machines with several real processes, which are killed, terminated, paused, forked and started concurrently.
 
-The long form of the first: `python tests opening --kills 10 --processes 8`, with sessions as short as they are by
-default. COORD_ROUNDS=20 makes the others longer.
+`python tests opening --kills 10 --processes 8` runs a longer version of the first test, with the default session TTL.
+COORD_ROUNDS=20 makes the other tests longer.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def test_sigterm_hands_over_and_leaves_nothing(host: ManyProcesses) -> None:
             member.kill(signal.SIGTERM)
             others[0].call("put", key="k", value=member.name)
             print(f"SIGTERM to the next write: {1000 * (clock() - began):.0f} ms")
-            assert others[0].call("holders", lock="l") == [], "it did not end its session"
+            assert others[0].call("holders", lock="l") == [], "the terminated process did not end its session"
             assert others[0].call("entry", key="k")[0] == member.name
             host.member()
             host.start(1)
@@ -78,7 +78,7 @@ def test_a_process_that_starts_during_a_takeover(host: ManyProcesses) -> None:
             member = host.member()
             launched = host.launch(1)
             if iteration % 2:
-                until(launched[0].tail, "it to begin")
+                until(launched[0].tail, "the new process to write its first log line")
             member.kill()
             launched[0].wait_started()
             launched[0].call("put", key="k", value=iteration)
@@ -98,7 +98,7 @@ def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
         with pytest.raises((coord.Unavailable, coord.OutcomeUnknown)) as caught:
             others[0].call("put", key="k", value=2, timeout=1.0)
         assert "no answer within 1 s" in str(caught.value)
-        until(lambda: others[1].call("home") is None, "the silence to be seen")
+        until(lambda: others[1].call("home") is None, "the worker to detach from the paused member")
         with pytest.raises(coord.Unavailable, match=f"process {member.pid} has the lock"):
             others[1].call("entry", key="k", linearizable=True, timeout=0.5)
         assert not any(process.call("runs") for process in others), "two processes run the member"
@@ -110,7 +110,7 @@ def test_a_paused_process_keeps_the_member(host: ManyProcesses) -> None:
         assert others[0].call("holds") == {"l": True}
         # Killing a paused process also releases the directory.
         member.pause()
-        until(lambda: others[0].call("home") is None, "the silence to be seen")
+        until(lambda: others[0].call("home") is None, "the worker to detach from the paused member")
         member.kill()
         others[0].call("put", key="k", value=4, timeout=60)
         assert others[1].call("entry", key="k", linearizable=True)[0] == 4
@@ -143,7 +143,7 @@ def test_a_damaged_identity_file_is_reported_until_it_is_repaired(host: ManyProc
         whole = identity.read_bytes()
         identity.write_bytes(whole[:-1])
         member.kill()
-        until(partial(_tried, others[0]), "a try")
+        until(partial(_tried, others[0]), "a failed attempt to start the member")
         with pytest.raises(coord.Unavailable, match=r"could not run the member: .*is damaged or unreadable"):
             others[0].call("entry", key="k", linearizable=True, timeout=1.0)
         (late,) = host.launch(1)
@@ -169,8 +169,8 @@ def test_a_process_that_cannot_write_leaves_the_member_to_another(host: ManyProc
             process.call("fill_disk")
         member.kill()
         for process in others:
-            # It cannot write its log either.
-            until(partial(_says, process, "could not run the member: "), "a try")
+            # The process cannot write its log file either, so read the reason from the error of a call.
+            until(partial(_says, process, "could not run the member: "), "a failed attempt to start the member")
             assert _says(process, "File too large")
         (late,) = host.start(1)
         assert late.call("runs")
@@ -193,7 +193,7 @@ def _tried(process: HostProcess) -> bool:
 
 
 class Hosts:
-    """Hosts a, b and c, of so many processes each."""
+    """Hosts a, b and c, with `processes` workers on each."""
 
     def __init__(self, directory: Path, processes: int) -> None:
         addresses = dict(zip("abc", free_addresses(), strict=False))
@@ -218,7 +218,7 @@ class Hosts:
         return [process for host in self.hosts.values() for process in host.alive]
 
     def leading(self) -> str:
-        """The host whose member leads."""
+        """Wait until all workers report the same leader, and return the name of its host."""
 
         def leader() -> str | None:
             reported = {process.call("status")["leader"] for process in self.alive}
@@ -257,7 +257,7 @@ def test_three_hosts_of_two_processes(group: Hosts) -> None:
             process.call("put", key="k", value=iteration, timeout=60)
         print(f"the leading member's process killed: all have written after {1000 * (clock() - began):.0f} ms")
         assert host.member() in host.alive
-        until(group.attached_locally, "all to come back to their own host's member")
+        until(group.attached_locally, "all workers to attach to their own host's member")
         assert {process.call("entry", key="k", linearizable=True)[0] for process in group.alive} == {iteration}
         assert {process: process.call("holds") for process in holding} == holding
         host.start(1)
@@ -270,11 +270,11 @@ def test_workers_use_a_remote_member_while_theirs_is_paused(group: Hosts) -> Non
     member = paused_host.member()
     (other,) = paused_host.others()
     member.pause()
-    until(lambda: not (other.call("home") or "attach.sock").endswith("attach.sock"), "it to go to another host")
+    until(lambda: not (other.call("home") or "attach.sock").endswith("attach.sock"), "a remote attachment")
     other.call("put", key="k", value=1, timeout=60)
     assert not other.call("runs")
     member.resume()
-    until(group.attached_locally, "all to come back")
+    until(group.attached_locally, "all workers to attach to their own host's member")
     assert member.call("runs") and not other.call("runs")
     assert other.call("entry", key="k", linearizable=True)[0] == 1
 

@@ -1,4 +1,4 @@
-"""A host that restarts serves no outdated setting, as far as it can know."""
+"""After a restart, a read returns the last write in the member's log, and first waits for the member to catch up."""
 
 from __future__ import annotations
 

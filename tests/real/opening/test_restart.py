@@ -60,7 +60,7 @@ def test_decorators_work_in_every_run(opened: Opener, lazy: bool) -> None:
     for run in range(3):
         with here:
             assert terms.get(timeout=MAX_WAIT).held()
-            assert (job(key=str(run)), locked(), until(leading, "it leads")) == ("ran", "locked", "led")
+            assert (job(key=str(run)), locked(), until(leading, "the handle leads")) == ("ran", "locked", "led")
         for call in (job, locked, leading):
             with pytest.raises(coord.ClosedError):
                 call()
@@ -115,11 +115,11 @@ def test_only_candidates_that_volunteered_before_the_start_campaign_again(opened
         election.volunteer()
     with here:
         late.volunteer()
-        until(lambda: late.is_leader, "it leads")
+        until(lambda: late.is_leader, "the late candidate leads")
         resigned.resign()
         closed.close()
     with here:
-        until(lambda: early.is_leader, "it leads again")
+        until(lambda: early.is_leader, "the early candidate leads again")
         assert [repr(one).rpartition(", ")[2] for one in (late, resigned)] == ["not campaigning>"] * 2
         with late.lead(MAX_WAIT) as leadership:
             assert leadership.held()
@@ -140,7 +140,7 @@ def test_a_candidate_campaigns_again_only_after_the_work_of_the_previous_run(ope
     here.config["k"] = 1  # a request for the election's lock would have come first
     assert not here._caller.view.lock(ELECTION + "e").queue
     finish.set()
-    until(lambda: here._caller.view.lock(ELECTION + "e").queue, "it waits for the lock of the old session")
+    until(lambda: here._caller.view.lock(ELECTION + "e").queue, "the candidate queues behind its old session")
 
 
 def test_a_lazy_handle_that_was_stopped_before_its_first_use_can_be_started(opened: Opener) -> None:
@@ -150,7 +150,7 @@ def test_a_lazy_handle_that_was_stopped_before_its_first_use_can_be_started(open
     with pytest.raises(coord.ClosedError):
         leading()
     with here:
-        assert until(leading, "it leads") == "led"
+        assert until(leading, "the handle leads") == "led"
 
 
 def test_a_failed_restart_leaves_the_handle_stopped(opened: Opener, directory: Path) -> None:

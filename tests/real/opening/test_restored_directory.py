@@ -99,7 +99,7 @@ def test_workers_wait_for_the_leases_and_get_higher_tokens(directory: Path, rest
             one.config["lost"] = 1
             until(lambda: "lost" in other.config)
             before = max(token_of(one) for _ in range(10))
-            until(lambda: (data / "position").read_bytes() != (backup / "position").read_bytes(), "it is recorded")
+            until(lambda: (data / "position").read_bytes() != (backup / "position").read_bytes(), "a new position")
             restored_at = clock()
             restore(backup, data)
             until(lambda: has_lost(other, "lost") and has_lost(one, "lost"), "the member runs on the backup")
@@ -155,12 +155,12 @@ def test_a_member_of_a_larger_group_refuses_another_installations_backup(directo
         installation(stack, directory / "old")
     backup = copy(directory / "old/a", directory / "backup")
     identity = read_identity(OsFiles(), str(backup))
-    assert not foreign.take_over(str(backup), replace(identity, incarnation=1), LONG), "nor may a single member take it"
+    assert not foreign.take_over(str(backup), replace(identity, incarnation=1), LONG), "a single member took it over"
     with ExitStack() as stack:
         here = installation(stack, directory / "new")
         swap_in(backup, directory / "new/a", monkeypatch)
-        until(lambda: here.home not in ("a", None), "it uses another member")
-        until(lambda: here._backend._host._failures > 1, "it has tried to restart the member")
+        until(lambda: here.home not in ("a", None), "the handle attaches to another member")
+        until(lambda: here._backend._host._failures > 1, "the handle has tried to restart the member")
         assert read_identity(OsFiles(), str(directory / "new/a")) == identity
         assert here.config["place"] == "new"
 

@@ -1,4 +1,4 @@
-"""Settings that would leave a machine alone by accident are reported, by name and without their values."""
+"""Settings that would accidentally give a machine its own group are reported, by name and without their values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A takeover outlasts its time limit while it loads the data, and retries a taken address only briefly."""
+"""A takeover may exceed its time limit while it loads the data. It retries an address that is in use only briefly."""
 
 import errno
 import threading

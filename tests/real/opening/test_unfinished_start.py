@@ -1,4 +1,4 @@
-"""A start that is stopped, or that fails in the background."""
+"""`stop()` aborts a start in progress or waits for it, and a start in the background logs its failures."""
 
 from __future__ import annotations
 

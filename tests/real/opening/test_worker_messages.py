@@ -1,4 +1,4 @@
-"""The messages about a worker's start and end."""
+"""The wording and the log levels of the messages about a worker's start and exit."""
 
 import subprocess
 import sys

@@ -36,7 +36,7 @@ class Worker(Served):
         return self._opened._backend._host.member is not None
 
     def home(self) -> str | None:
-        """The address it is attached to."""
+        """Return the address of the member that this process is attached to."""
         return self._opened._caller.view.remote.connection.selector.attached_address
 
     def who(self) -> list[str]:
@@ -44,13 +44,13 @@ class Worker(Served):
         return [status.name, status.role]
 
     def session(self) -> list[Any]:
-        """Its id, and all states it has been in."""
+        """Return the session's id, and all states that it has been in."""
         return [self._opened.session.id, self._sessions]
 
     def take(self, lock: str) -> int:
-        """Acquire it, and keep it; its token."""
+        """Acquire the lock, keep it, and return its token."""
         hold = self._opened.lock(lock).acquire(timeout=60)
-        assert hold is not None, f"{lock} was not to be had"
+        assert hold is not None, f"timed out waiting for the lock {lock}"
         self._holds[lock] = hold
         return hold.token
 
@@ -70,7 +70,7 @@ class Worker(Served):
         return [holder.owner for holder in self._opened.lock(lock).describe().holders]
 
     def holds(self) -> dict[str, bool]:
-        """Whether each is held, and never was lost."""
+        """Return, for each acquired lock, whether it is still held and was never lost."""
         return {lock: hold.held() and not hold.lost.is_set() for lock, hold in self._holds.items()}
 
     def count(self, key: str, every: float) -> None:

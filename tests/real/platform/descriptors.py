@@ -54,7 +54,8 @@ def main() -> None:
                 return
         if sys.argv[1] == "bind":
             taken = []
-            # As if another thread took them just before the bind. The socket for direct connections gets the last one.
+            # As if another thread used up the descriptors just before the bind. The socket for direct connections gets
+            # the last one.
             Authenticator.secure_router = lambda *_: taken.extend(use_up(but=1))
             try:
                 coord.Node("a", bind=next(free_addresses()), registry=None).start()

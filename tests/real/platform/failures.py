@@ -43,7 +43,7 @@ def broken() -> Exception:
     return OSError(errno.EIO, os.strerror(errno.EIO))
 
 
-#: Where each call is looked up, by its name there, and how it fails.
+#: For each call to patch: its module or class, its name, and a function that returns the error to raise.
 CALLS: list[tuple[Any, str, Callable[[], Exception]]] = [
     (threading.Thread, "start", no_thread),
     (_thread, "start_new_thread", no_thread),
@@ -76,7 +76,7 @@ class Failing:
     def wrap(self, real: Callable[..., Any], name: str, error: Callable[[], Exception]) -> Callable[..., Any]:
         def call(*arguments: Any, **more: Any) -> Any:
             frame: Any = sys._getframe(1)
-            if frame.f_code.co_name == "accept" and "fileno" in more:  # it has its descriptor already
+            if frame.f_code.co_name == "accept" and "fileno" in more:  # the socket already has a descriptor
                 return real(*arguments, **more)
             lines: list[str] = []
             while frame is not None and len(lines) < 4:
@@ -88,7 +88,7 @@ class Failing:
                 self.places[place] = None
                 if place == self.wanted and not self.failed:
                     self.failed = True
-                    if name == "close":  # the descriptor is gone all the same
+                    if name == "close":  # a failed close still releases the descriptor
                         real(*arguments, **more)
                     raise error()
             return real(*arguments, **more)

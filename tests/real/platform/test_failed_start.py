@@ -1,4 +1,4 @@
-"""A start that fails after the log was opened."""
+"""A start that fails after it has opened the log releases the storage, so the next start succeeds."""
 
 from __future__ import annotations
 

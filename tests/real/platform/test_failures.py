@@ -46,10 +46,10 @@ def test_binding_a_port_without_a_descriptor_left_is_an_error() -> None:
 
 
 def test_writes_continue_without_a_descriptor_left() -> None:
-    """It needs one for each new log segment and snapshot."""
+    """The member needs a file descriptor for each new log segment and snapshot."""
     assert output("descriptors.py", "write") == "written\n"
 
 
 def test_a_worker_attaches_while_there_is_no_descriptor_left() -> None:
-    """libzmq would abort the process that runs the member. The worker gets in once there are descriptors again."""
+    """libzmq would abort the process that runs the member. The worker attaches once descriptors are free again."""
     assert output("descriptors.py", "attach") == "served\n"

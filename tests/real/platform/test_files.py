@@ -118,7 +118,7 @@ def test_a_member_stores_its_data_without_pwritev(tmp_path, monkeypatch):
         assert node.config.get("key", linearizable=True, timeout=MAX_WAIT) == 1
 
 
-def test_flags_and_errors_are_those_of_os_open(path, opened):
+def test_flags_and_errors_match_os_open(path, opened):
     with pytest.raises(FileNotFoundError) as caught:
         opened(os.O_RDONLY)
     assert caught.value.filename == path

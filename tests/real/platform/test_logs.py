@@ -119,8 +119,8 @@ def test_repeated_messages_are_suppressed_and_counted(handler: Slow, monkeypatch
     logs.flush(MAX_WAIT)
     late = [f"left out: late by {number / 10} s" for number in range(REPEATS_MAX)]
     assert [text for text in handler.messages if "late" in text] == late
-    assert len(handler.messages) == REPEATS_MAX + REPEATS_MAX + 7, "numbers that differ say something else"
-    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)  # the time is over
+    assert len(handler.messages) == REPEATS_MAX + REPEATS_MAX + 7, "distinct messages were suppressed"
+    monkeypatch.setattr(logs, "REPEAT_SECONDS", 0.0)  # ends the suppression period
     log.warning("%s: late by %.1f s", "left out", 9.0)
     logs.flush(MAX_WAIT)
     assert handler.messages[-1] == "left out: late by 9.0 s (7 similar messages suppressed)"

@@ -126,7 +126,7 @@ done
 
 
 def test_pid_1_reaps_orphans(directory: Path) -> None:
-    """In a container that runs `coord lock run` and nothing else."""
+    """`coord lock run` is PID 1 in a container that runs nothing else."""
     container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if subprocess.run([*container, "true"], capture_output=True, check=False).returncode:
         pytest.skip("platform: only root can make a container here")

@@ -85,7 +85,7 @@ def lock_file():
 
 @pytest.fixture
 def dead(start):
-    """A process with proof of its death. From another machine, a live one has a vacant id and a free lock too."""
+    """Return a killed process. A live process on another machine looks the same: an unused pid and a free lock."""
     child = start()
     process = look_up(NUMBER)
     assert is_running(process) and not has_exited(process) and not is_abandoned(NUMBER)
@@ -206,7 +206,7 @@ def test_a_zombie_has_exited_only_once_all_its_threads_have(start):
 
 
 @with_proc
-def test_a_poll_without_time_reads_one_status_and_still_finds_every_exit(dead, monkeypatch):
+def test_a_poll_with_no_time_budget_reads_one_status_and_later_polls_find_every_exit(dead, monkeypatch):
     monkeypatch.setattr(processes, "_READING_SECONDS", 0)
     watcher = processes.ExitWatcher(print, print, (exits := []).append)
     replaced = {processes.this_process()._replace(started=-n) for n in range(1, 9)}

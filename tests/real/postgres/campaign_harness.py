@@ -32,7 +32,7 @@ GRANT_WAIT = 240.0
 
 class Link(Proxy):
     def cut(self):
-        """Pass nothing until `heal`, and close no connection, so that the client does not notice."""
+        """Forward nothing until `heal`, and close no connection, so that the client does not notice."""
         self.hold("request")
         self.hold("answer")
 
@@ -40,7 +40,7 @@ class Link(Proxy):
         self._open["request"].set()
 
     def _configure(self, far):
-        # Otherwise, the buffers would grow until they hold any result. The sender's depends on the segment size.
+        # Otherwise, the buffers would grow until they hold any result. The send buffer depends on the MSS.
         far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         far.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
 
@@ -72,8 +72,8 @@ class Deployment(ExitStack):
     def __init__(self, server, directory, *, short_gate=False, skew=0.0, machines=3, **options):
         """Use the running `server`. `options` are the workers' `coord.Options`.
 
-        The workers' wall clocks are alternately `skew` seconds ahead and behind. The workers take turns on
-        `machines` simulated machines. If that is None, each has its own.
+        The workers' wall clocks are alternately `skew` seconds ahead and behind. The workers are spread over
+        `machines` simulated machines. If `machines` is None, each worker has its own.
         """
         super().__init__()
         #: The release of the workers that are spawned with `is_older`.

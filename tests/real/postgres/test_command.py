@@ -136,7 +136,7 @@ def test_flags_for_a_database_are_not_ignored(url, tmp_path):
 
 
 @pytest.mark.parametrize("database", ["one", "absent", "one?unknown=1"])
-def test_no_output_has_the_password(postgres, group, tmp_path, caplog, database):
+def test_no_output_contains_the_password(postgres, group, tmp_path, caplog, database):
     caplog.set_level(logging.DEBUG)
     url, file = f"postgresql://app:{PASSWORD}@127.0.0.1:{postgres.port}/{database}", str(tmp_path / "file")
     commands = ["put k v", "session ls", "status", "doctor", f"snapshot save {file}", f"snapshot restore {file}"]

@@ -56,7 +56,7 @@ def test_short_lived_clients_alone_keep_the_tables_bounded(postgres, connect, gr
 
 
 @pytest.mark.parametrize("repeats", [False, True])
-def test_a_start_compacts_in_steps_what_other_processes_left(postgres, connect, group, monkeypatch, repeats):
+def test_a_start_compacts_the_rows_of_earlier_processes_in_steps(postgres, connect, group, monkeypatch, repeats):
     options = coord.Options(**LARGE_VALUES)
     with monkeypatch.context() as patch:
         patch.setattr(snapshots, "encoder", lambda state: list)  # as if each writer had exited before its upload

@@ -1,4 +1,4 @@
-"""A single attempt on the lock of a holder that died on another machine while no other process was running."""
+"""A non-blocking acquire gets the lock of a holder that died on another machine while no other process was running."""
 
 import subprocess
 import sys
@@ -17,7 +17,7 @@ os._exit(0)
 """
 
 
-def test_the_wait_for_its_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch, tmp_path):
+def test_the_wait_for_the_dead_holders_lease_may_exceed_the_default_timeout(url, group, connect, monkeypatch, tmp_path):
     monkeypatch.setattr(applier, "_REATTEMPT_SECONDS", MAX_WAIT)  # the time for the retry that follows the lease
     subprocess.run([sys.executable, "-c", _HOLDER, url, group, str(_TTL)], check=True, timeout=2 * MAX_WAIT)
     monkeypatch.setenv("TMPDIR", str(tmp_path))  # hides the holder's lock file

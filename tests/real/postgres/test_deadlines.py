@@ -72,7 +72,7 @@ def test_a_command_leaves_no_statement_running(postgres, database):
     database.login.dialed.seconds = 0.1
     with pytest.raises(coord.Unavailable):
         database.run("SELECT pg_sleep(600)")
-    until(lambda: not postgres.ask("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"), "it has ended")
+    until(lambda: not postgres.ask("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'"), "the sleep ends")
 
 
 def test_a_large_row_may_take_longer_to_arrive_than_the_timeout(postgres, database):

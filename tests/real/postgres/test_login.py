@@ -165,7 +165,7 @@ def test_a_server_that_is_down_is_retried_and_named_in_the_error(postgres_templa
         here.stop()
 
 
-def test_a_full_server_is_retried_and_one_connection_is_enough(account, connect, caplog):
+def test_a_server_at_its_connection_limit_is_retried_and_one_connection_is_enough(account, connect, caplog):
     account.admin(f"ALTER ROLE {account.name} CONNECTION LIMIT 0")
     with ThreadPoolExecutor(1) as pool:
         starting = pool.submit(connect, account.url)

@@ -253,13 +253,13 @@ SLOW = [[cut], [undo, cut], [move], [undo, move], [undo, hand_over]]
 @pytest.mark.parametrize(
     "others", [[undo], *(pytest.param(others, marks=pytest.mark.slow) for others in SLOW)], ids=name_of
 )
-def test_a_mover_is_paused_before_each_request(url, others):
+def test_a_move_survives_an_interruption_before_each_request(url, others):
     assert check_each_interruption(url, id, Source.move, others) > 10
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("others", [[cut], [Source.move], [undo, move]], ids=name_of)
-def test_an_undo_is_paused_before_each_request(url, others):
+def test_an_undo_survives_an_interruption_before_each_request(url, others):
     assert check_each_interruption(url, hand_over, lambda old: old.move("--undo"), others, undo) > 4
 
 

@@ -1,4 +1,4 @@
-"""Calls that do not wait for a holder, while a restart of the server delays all grants."""
+"""While a restart of the server delays all grants, a non-blocking acquire fails with a warning, and a job waits."""
 
 import signal
 from dataclasses import replace

@@ -118,7 +118,7 @@ def test_a_template_copy_needs_a_new_epoch_but_a_rename_or_vacuum_does_not(postg
 
     connect().stop()
     postgres.ask("VACUUM FULL coord.log", name)
-    until(lambda: not postgres.ask(f"SELECT 1 FROM pg_stat_activity WHERE datname = '{name}'"), "it is unused")
+    until(lambda: not postgres.ask(f"SELECT 1 FROM pg_stat_activity WHERE datname = '{name}'"), "no connections")
     postgres.ask(f"CREATE DATABASE {name}_copy TEMPLATE {name}")
     postgres.ask(f"ALTER DATABASE {name} RENAME TO {name}_original; ALTER DATABASE {name}_copy RENAME TO {name}")
     assert accepts_rows(f"{url}_original")

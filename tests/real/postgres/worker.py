@@ -86,7 +86,7 @@ class Worker:
         return entry.revision if entry else 0
 
     def entries(self):
-        """Return the value and revision of each key. Bytes are replaced by their number."""
+        """Return the value and revision of each key. A bytes value is replaced by its length."""
         entries = self._here.config.entries(linearizable=True, timeout=MAX_WAIT)
         return {one.key: [len(one.value) if type(one.value) is bytes else one.value, one.revision] for one in entries}
 

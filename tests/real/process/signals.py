@@ -128,7 +128,7 @@ def main() -> None:
         holds.clear()
 
     def stop() -> None:
-        here.stop(1.0)  # all of it, if this has interrupted the work of a leader
+        here.stop(1.0)  # waits the whole second if the signal has interrupted a leader's work
 
     handlers = {"put": put, "lock": lambda: (take(), release()), "stop": stop}
 

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.newest
 
 @pytest.fixture
 def address() -> Iterator[str]:
-    """Where a member listens."""
+    """Run a member, and yield its address."""
     address = next(free_addresses())
     with coord.Node("a", bind=address, peers={"a": address}, registry=None):
         yield address
@@ -85,7 +85,7 @@ def test_an_unreferenced_client_keeps_its_locks_and_ephemeral_keys(address: str)
     )
     assert program.stdout is not None and program.stdout.readline() == b"ready\n"
     with coord.connect(address) as client:
-        # Had they ended, they would have said so by now.
+        # Long enough for the clients to close their sessions, if the garbage collector had stopped them.
         threading.Event().wait(0.5)
         assert client.lock("singleton").acquire(timeout=0) is None
         assert client.config["workers/1"]
@@ -104,7 +104,7 @@ def test_a_cell_of_a_notebook_is_run_again(tmp_path: Path) -> None:
         assert node.config["runs"] == 2
         with pytest.raises(coord.IdentityError, match="in use by this process"):
             coord.Node("a", data_dir=tmp_path / "d", registry=None).start()
-        assert node.config["runs"] == 2, "one that is in use goes on"
+        assert node.config["runs"] == 2, "a node that is still referenced must keep running"
 
 
 @pytest.mark.parametrize("act", [unreferenced.release, lambda one, place: unreferenced.stop_if_unreferenced(place)])

@@ -44,6 +44,6 @@ def test_a_finalizer_does_not_block_the_loop(tmp_path: Path, kind: str) -> None:
         finally:
             gc.enable()
         assert [line for line in said if line != "done"] == [line for line in said if "garbage collector" in line]
-        assert said.count("done") == 2, "only the write needs an answer"
+        assert said.count("done") == 2, "only the write should fail, because it must wait for a response"
         here.config.put("x", 2, timeout=MAX_WAIT / 4)
-        assert here.lock("job").acquire(timeout=MAX_WAIT / 4), "it was released"
+        assert here.lock("job").acquire(timeout=MAX_WAIT / 4), "the finalizer did not release the lock"

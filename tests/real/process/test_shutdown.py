@@ -44,7 +44,7 @@ ENDINGS = {
         0,
     ),
 }
-#: A program that wants to stop in order on SIGTERM.
+#: Requests a graceful stop on SIGTERM.
 ASKS = "coord.open(data_dir=sys.argv[1], lazy=True, stop_on_sigterm=True)\n"
 TERMINATE = "os.kill(os.getpid(), signal.SIGTERM); time.sleep(60)"
 ENDINGS |= {

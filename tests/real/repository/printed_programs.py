@@ -1,4 +1,4 @@
-"""The manual's long-running programs, and stores that can be taken away from all of them at the same time.
+"""The manual's long-running programs, and stores that a test can stop for all of them at the same time.
 
 The programs run unchanged. Environment variables select the deployment, and each program has its own group.
 """
@@ -208,14 +208,14 @@ class Running(ExitStack):
         self._check_alive()
         offset = len(self.output())
         self.process.terminate()
-        until(lambda: self.process.poll() is not None, "it exits", LONG_WAIT, 0.1)
+        until(lambda: self.process.poll() is not None, "the program exits", LONG_WAIT, 0.1)
         assert self.process.returncode == self._program.status, (
-            f"SIGTERM ended it with status {self.process.returncode}"
+            f"SIGTERM ended the program with status {self.process.returncode}"
         )
         return self.output()[offset:]
 
     def check_start_fails(self):
-        until(lambda: self.process.poll() is not None, "it exits", LONG_WAIT, 0.1)
+        until(lambda: self.process.poll() is not None, "the program exits", LONG_WAIT, 0.1)
         assert "coord.Unavailable" in self.output()
 
     def _trigger(self):
@@ -227,7 +227,7 @@ class Running(ExitStack):
         until(lambda: self._check_alive() or condition(), what, LONG_WAIT, interval)
 
     def _check_alive(self):
-        assert self.process.poll() is None, f"it has exited with status {self.process.returncode}"
+        assert self.process.poll() is None, f"the program has exited with status {self.process.returncode}"
 
     def _kill(self):
         with suppress(ProcessLookupError):

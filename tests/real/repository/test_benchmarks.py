@@ -32,7 +32,7 @@ def start(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
 
 
 def left_behind(tmp_path: Path) -> list[str]:
-    """Files, and processes that were told of them."""
+    """Return the files in the benchmark's temporary directory, and the processes whose command line names it."""
     found = [str(path) for path in (tmp_path / "data").iterdir()]
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
@@ -57,7 +57,7 @@ def test_a_quick_run_of_coord_alone(tmp_path: Path) -> None:
         measurements = found["workloads"][workload]["systems"]["coord"]
         assert measurements["calls"] > 0 and measurements["value"] > 0
         assert 0 < measurements["seconds"]["p50"] <= measurements["seconds"]["p99"] <= measurements["seconds"]["max"]
-        # Every write was synced by somebody, and group commit is what makes it less than once for each.
+        # Writes must be synced, and group commit keeps the number of syncs per write low.
         assert 0 < measurements["syncs"] <= 1.5
     assert found["floors"]["fdatasync of 512 bytes"]["p50"] > 0
     assert files[1].read_text().startswith("<svg")
@@ -127,7 +127,7 @@ def test_child_processes_end_with_the_benchmark(tmp_path: Path, number: signal.S
         try:
             if measuring:
                 while "put-1, round 1" not in (line := run.stderr.readline()):
-                    assert line, "it has ended"
+                    assert line, "the benchmark exited before it measured"
             while not left_behind(tmp_path):
                 assert run.poll() is None
                 time.sleep(0.01)
@@ -138,7 +138,7 @@ def test_child_processes_end_with_the_benchmark(tmp_path: Path, number: signal.S
                 time.sleep(0.05)
             assert left_behind(tmp_path) == []
         finally:
-            run.kill()  # else the end of this block would wait for one that goes on, for ever
+            run.kill()  # otherwise, the `with` block would wait forever for a benchmark that is still running
 
 
 def test_an_unknown_workload_lists_the_known_ones(tmp_path: Path) -> None:

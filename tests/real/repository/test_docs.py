@@ -90,7 +90,7 @@ def test_every_page_with_code_is_tested() -> None:
 def test_the_code_of_a_page_prints_the_expected_output(page: str, workdir: Path) -> None:
     # Pydantic is optional, so its recipe has a separate test.
     code = [block for block in blocks(read(page)) if "from pydantic" not in block]
-    if page == "locks":  # frameworks/test_django_plugin.py runs the examples that need a project
+    if page == "locks":  # contrib/test_django_plugin.py runs the examples that need a project
         code = [block for block in code if "from shop." not in block]
     # test_outages.py runs the programs that wait forever as printed.
     ending = "here.wait(1); here.stop()" if page == "schedules" else "here.start()"
@@ -284,7 +284,7 @@ def test_sentry_gets_the_name_of_the_job(workdir: Path, examples: list[str]) -> 
 
 
 @pytest.mark.slow
-def test_a_job_is_done_once_by_many_schedulers(workdir: Path, examples: list[str]) -> None:
+def test_many_schedulers_run_a_job_once_per_period(workdir: Path, examples: list[str]) -> None:
     pytest.importorskip("apscheduler")
     code = examples[3].replace("%Y-%m-%d", "%H:%M:%S").replace("minutes=1", "seconds=0.2")
     code = code.replace('here.config["reports/last"] = key', 'print("sent", key, flush=True)')
@@ -319,16 +319,16 @@ def send_report():
     try:
         with coord.open(data_dir=workdir / "data", registry=None) as here:
             jobs = here.config
-            until(lambda: any(times >= 5 for times in jobs.values("cleaned/")), "somebody does it")
+            until(lambda: any(times >= 5 for times in jobs.values("cleaned/")), "one scheduler runs the job")
             ((first, _),) = jobs.items("cleaned/")
             leader = int(first.removeprefix("cleaned/"))
             assert leader in [each.pid for each in schedulers]
             os.kill(leader, signal.SIGKILL)
-            until(lambda: len(jobs.items("cleaned/")) == 2, "another one does it")
+            until(lambda: len(jobs.items("cleaned/")) == 2, "another scheduler runs the job")
             done = jobs[first]
             (second,) = [key for key in jobs.keys("cleaned/") if key != first]
             before = jobs[second]
-            until(lambda: jobs[second] >= before + 5, "it goes on")
+            until(lambda: jobs[second] >= before + 5, "the new leader keeps running the job")
             assert jobs[first] == done and len(jobs.items("cleaned/")) == 2
     finally:
         for each in schedulers:
@@ -385,7 +385,7 @@ def test_the_fixture_for_many_processes(workdir: Path, examples: list[str]) -> N
         f"def test_{number}(database):\n    assert database == 'postgres://localhost/test'\n" for number in range(8)
     ]
     (workdir / "test_it.py").write_text("\n".join(tests))
-    # Other plugins would only take their time to start, in each of three processes.
+    # Other plugins would only slow down the start of each of the three processes.
     arguments = ("-m", "pytest", "-p", "xdist.plugin", "-n", "2", "-p", "no:cacheprovider")
     assert "8 passed" in run(*arguments, directory=workdir, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     assert (workdir / "made").read_text() == "\n"
@@ -436,7 +436,7 @@ def test_the_reasons_for_refusals_are_counted() -> None:
 # errors.md
 
 
-def test_every_error_has_a_line_that_says_what_to_do() -> None:
+def test_every_error_has_a_documented_remedy() -> None:
     rows = re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| [^|]+ \| [^|]+ \|$", read("errors"), re.MULTILINE)
     names = [name for row in rows for name in re.findall(r"\w+", row)]
     exceptions = read("api-exceptions").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
@@ -471,7 +471,7 @@ def test_a_pydantic_model_is_stored_and_read_back() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What other pages name.
+# The commands and files that other pages mention.
 
 
 @pytest.fixture(scope="module")

@@ -26,7 +26,7 @@ EXPECTED = {
     "transaction_django": ["orders: 1 last: 1"],
     "transaction_sqlalchemy": ["order 2 is not the first", "orders: [1] first: 1"],
     "register": ["ticket 1", "the leader hangs", "ticket 2", "has the job: True", "the map has not answered"],
-    # It runs with a PostgreSQL in registers/test_processes.py.
+    # paxos/test_processes.py runs this example with a PostgreSQL server.
     "three_phase": ["needs psycopg"],
     "watch": [
         "callback: put limits/requests = 100",

@@ -20,7 +20,7 @@ PROGRAMS = Path(__file__).with_name("programs")
 def run(
     script: str, *arguments: object, flags: tuple[str, ...] = (), path: str | None = None, workdir: Path | None = None
 ) -> str:
-    """Run a script in a process of its own, and in `workdir`; returns what it printed, its last error included."""
+    """Run a script in a new process in `workdir`, and return its combined stdout and stderr."""
     done = subprocess.run(
         [sys.executable, *flags, "-c", script, *map(str, arguments)],
         stdout=subprocess.PIPE,
@@ -47,7 +47,7 @@ print(*sorted(name for name in sys.modules.keys() - before if name.split(".")[0]
 
 
 def test_taking_over_the_member_imports_nothing(tmp_path: Path) -> None:
-    """A deployment may have replaced the package by then, and it is another thread that starts the member."""
+    """A deployment may have replaced the package before the takeover, which runs on a background thread."""
     assert run(TAKE_OVER, tmp_path / "data") == "\n"
 
 
@@ -125,7 +125,7 @@ def test_the_etcd_backend_is_not_loaded_from_another_release(tmp_path: Path) -> 
 
 
 def test_a_fork_waits_until_the_etcd_backend_is_loaded() -> None:
-    """What its parent has half imported, a child could never import."""
+    """A child could never import a module that its parent was in the middle of importing."""
     pytest.importorskip("urllib3")
     script = (PROGRAMS / "fork_during_etcd_import.py").read_text()
     assert run(script, flags=("-Wignore:This process",)) == "0\n"
@@ -141,7 +141,7 @@ for function, name in ((coord.connect, "keys"), (coord.Client.status, "return"),
 """
 
 
-def test_annotations_can_be_evaluated_before_anything_was_made() -> None:
+def test_annotations_can_be_evaluated_before_a_coordinator_exists() -> None:
     lines = run(ANNOTATIONS).splitlines()
     assert len(lines) == 3 and all("coord." in line and "Error" not in line for line in lines), lines
 

@@ -23,7 +23,8 @@ from support.postgres_fixtures import postgres_template  # noqa: F401
 OUTAGE = 70
 #: Longer than the timeouts of `start()` and of gunicorn.
 BOOT_OUTAGE = 35
-#: Without PostgreSQL, its migration's lock does not retry the start. See "Starting on first use" in processes.md.
+#: These programs exit if PostgreSQL is down at boot, because the lock of their migration does not retry the start.
+#: See "Starting on first use" in processes.md.
 NEED_A_RESTART = ("fastapi",)
 
 

@@ -1,4 +1,4 @@
-"""The public names and signatures: a contract, so a change shows here."""
+"""Pins the public names, signatures and defaults, so that any change of the API fails a test."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ EMPTY = inspect.Parameter.empty
 
 
 def shape(function: Any) -> str:
-    """A signature without types: `(self, key, default=None, *, timeout=None)`."""
+    """Return the signature without annotations, such as `(self, key, default=None, *, timeout=None)`."""
     signature = inspect.signature(function)
     bare = [parameter.replace(annotation=EMPTY) for parameter in signature.parameters.values()]
     return str(signature.replace(parameters=bare, return_annotation=inspect.Signature.empty))
@@ -103,7 +103,7 @@ def test_node_arguments() -> None:
     kinds = {name: parameter.kind for name, parameter in parameters.items()}
     assert kinds.pop("name") is inspect.Parameter.POSITIONAL_OR_KEYWORD
     assert set(kinds.values()) == {inspect.Parameter.KEYWORD_ONLY}
-    assert all(parameter.default is not EMPTY for parameter in parameters.values()), "coord.Node() works"
+    assert all(parameter.default is not EMPTY for parameter in parameters.values()), "coord.Node() needs an argument"
 
 
 def test_client_arguments() -> None:
@@ -179,7 +179,7 @@ def test_errors_derive_from_standard_exceptions(error: type[coord.CoordError]) -
 
 
 def test_a_coordinator_needs_no_arguments() -> None:
-    """Programs may derive from it, as they could from the first release on."""
+    """Programs may subclass `Coordinator`, as they could since the first release."""
     with pytest.raises(coord.ClosedError, match="is not started"):
         coord.Coordinator().lock("x").acquire()
 

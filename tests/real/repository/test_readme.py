@@ -21,7 +21,7 @@ pytestmark = pytest.mark.quick
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 
 
-def test_the_first_code_in_two_terminals(tmp_path: Path) -> None:
+def test_the_first_example_in_two_terminals(tmp_path: Path) -> None:
     """Run the example from a file, and pasted into an interpreter, where a blank line ends a block."""
     readme = README.replace("9464", str(free_port()))
     (tmp_path / "main.py").write_text(blocks(readme)[0])
@@ -80,7 +80,7 @@ def test_links_resolve(target: str) -> None:
     assert (ROOT / target).is_file()
 
 
-def test_the_results_are_those_of_the_performance_page() -> None:
+def test_the_results_match_the_performance_page() -> None:
     results = re.findall(r"\| ([\d.,]+)[^|]*\| \w+: ([\d.,]+)", README)
     rows = [re.findall(r"\d[\d.,]*", line) for line in read("performance").splitlines() if line.startswith("|")]
     assert results

@@ -21,7 +21,7 @@ def die(*arguments):
 
 @app.get("/place/{id}")
 async def place(id: int):
-    """`Server.get` repeats a request that got no answer, so only the first one for order 2 places it."""
+    """Place an order. `Server.get` retries an unanswered request, so only the first request for order 2 places it."""
     if id == 2:
         try:
             os.mkdir(f"{os.environ['DATA']}/died")

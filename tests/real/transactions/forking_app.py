@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import coord
 
-warnings.simplefilter("ignore", DeprecationWarning)  # of a fork with threads about
+warnings.simplefilter("ignore", DeprecationWarning)  # Python warns if a process with threads forks
 here = coord.open(data_dir=sys.argv[1], on_fork=sys.argv[2])
 ENDS = {
     "exit": (lambda tx: sys.exit(), SystemExit),

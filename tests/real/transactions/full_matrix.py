@@ -20,7 +20,7 @@ RECOVERY_SECONDS_MAX = GRACE + 10
 
 
 def run_matrix(drivers, setups, faults, jobs):
-    """Return whether all cells passed. faults: None for all."""
+    """Run the selected cells, and return whether all passed. If `faults` is None, every fault is selected."""
     started, batches = time.monotonic(), []
     for setup in setups:
         for driver in drivers:

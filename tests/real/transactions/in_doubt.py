@@ -14,7 +14,7 @@ from support.databases import write
 
 
 def leave_in_doubt(here, database, key, hold=None):
-    """The database commits, and its answer is lost."""
+    """Run a transaction that the database commits, but whose response is lost. Return its id."""
 
     def hook(step):
         if step == "after tpc_commit":

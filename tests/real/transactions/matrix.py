@@ -1,8 +1,8 @@
-"""The crash matrix: a transaction stops at a step, a fault strikes, and recovery must leave all of it or nothing.
+"""The crash matrix: a transaction stops at a step, a fault occurs, and recovery must apply all its writes or none.
 
 Three hosts each have a worker that calls `coord.open` with keys and registers the databases. The transaction
-coordinator is a second worker on one host. With PostgreSQL a transaction has two databases, and stops at the first. In
-marker mode the "decision" of the group is the intent.
+coordinator is a second worker on one host. With PostgreSQL, a transaction has two databases, and stops at the first.
+In marker mode, the stops named "decision" refer to the intent that the group records. A cell is one stop and one fault.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FAULT_SECONDS = 2 * GRACE
 #: Each poll opens a connection to PostgreSQL, and many harnesses may run at once.
 POLL_SECONDS = 0.15
 OPTIONS = {"transaction_grace": GRACE, "session_ttl": 3.0, "election_timeout": (0.75, 1.5)}
-#: Where the coordinator stops, and what then happens before the fault.
+#: The step at which the transaction coordinator stops, and the event that `_lead_up` then awaits before the fault.
 STOPS = {
     "before the prepare": ("before tpc_prepare", ""),
     "prepare sent": ("before tpc_prepare", "request"),
@@ -58,7 +58,7 @@ SETUPS = {
 
 
 def cells(driver, setup):
-    """Yield each stop with each fault. SQLite has neither a server nor a wire."""
+    """Yield each stop with each fault. SQLite skips those that need a server or a network connection."""
     for stop, (_, then) in STOPS.items():
         for fault in SETUPS[setup]:
             needs_server = setup != "direct" or then in ("request", "answer") or fault.startswith("PostgreSQL")
@@ -227,7 +227,7 @@ class Harness(ExitStack):
         self.servers.fail_over()
 
     def _leader_on_another_host(self):
-        """On its own host, the transaction coordinator would take the member over."""
+        """Return a leader on another host, because the transaction coordinator would take over a local member."""
         while (leader := self.group.leader()).name == self.worker.name:
             self.here.cluster.transfer_leadership("b")
         return leader

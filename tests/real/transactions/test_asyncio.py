@@ -40,12 +40,12 @@ class Row(orm.declarative_base()):
 
 
 class App(AsyncExitStack):
-    """A coordinator and a database. What its methods open is closed with it."""
+    """A coordinator and a database. Exiting closes the engines and connections that its methods open."""
 
     def __init__(self, here, server):
         super().__init__()
         self.here, self.server = coord.aio.Coordinator(here), server
-        here._caller.serving.test_kit = KitMode.IN_MEMORY  # only `resolve` recovers, so that no round competes with it
+        here._caller.serving.test_kit = KitMode.IN_MEMORY  # only `resolve` recovers, without background recovery
 
     def engine(self, driver, port=None, **options):
         engine = engine_of(driver, port or self.server.port, **options)
@@ -166,7 +166,8 @@ async def test_cancellation_during_a_statement_of_the_block(app, driver, key, ca
     task.cancel()
     await asyncio.wait([task])
     await blocker.rollback()
-    assert (task.cancelled(), app.has(key), caplog.messages[1:]) == (True, False, [])  # the first: nobody recovers
+    # The first message warns that no worker runs recovery.
+    assert (task.cancelled(), app.has(key), caplog.messages[1:]) == (True, False, [])
     await app.transact(session, key)
     assert app.has(key)
 

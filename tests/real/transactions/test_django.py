@@ -114,7 +114,7 @@ def test_errors_of_hooks_propagate_unless_they_are_robust(here, postgres, add_al
     assert (called, read(one, key)) == (["first", "other alias"], True)
 
 
-def test_an_abort_in_a_hook_is_not_mistaken_for_that_of_the_transaction(here, add_alias, tmp_path, key):
+def test_an_abort_in_a_hook_is_not_mistaken_for_an_abort_of_the_outer_transaction(here, add_alias, tmp_path, key):
     one = add_alias("one", in_file(tmp_path))
     aborting = partial(transact, here, one, "inner", then=lambda: one.set_rollback(True))
     with pytest.raises(RuntimeError, match="has committed"):

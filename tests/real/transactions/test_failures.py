@@ -1,4 +1,4 @@
-"""Misuse of a transaction by an application or its framework."""
+"""A transaction reports the right outcome if the application or its framework forks, cancels, closes or misuses it."""
 
 from __future__ import annotations
 

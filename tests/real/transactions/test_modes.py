@@ -107,7 +107,7 @@ def test_a_recommended_mode_is_accepted(here, postgres, tmp_path, aio):
             await tx.enlist(resource, name="one", mode=mode)
 
     async def check(kind):
-        """With one resource, as when a user follows the advice."""
+        """Try every mode on the same resource, as a user would who follows the advice of an error."""
         accepted, recommended = set(), set()
         async with AsyncExitStack() as stack:
             resource = await create(kind, stack, postgres.port, tmp_path / "one.db")

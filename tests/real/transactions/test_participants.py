@@ -178,7 +178,7 @@ def test_sqlite_without_durable_commits_is_refused(here, database, key, pragma):
 
 
 @on("psycopg2", "psycopg2-marker")
-def test_within_the_with_statement_of_psycopg2(here, database, key):
+def test_a_transaction_commits_inside_the_with_block_of_a_psycopg2_connection(here, database, key):
     with database.open() as connection:
         transact(here, connection, key, mode=database.mode)
     assert (database.has(key), connection.autocommit) == (True, False)

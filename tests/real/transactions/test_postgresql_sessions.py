@@ -226,7 +226,7 @@ def test_another_roles_branch_is_finished_directly_but_not_through_pgbouncer(pgb
 
 @pytest.fixture
 def switching(pgbouncer, postgres, database):
-    """A pooled connection, and a function after which it leads to another database."""
+    """A pooled connection, and a function that swaps the databases, so that the connection reaches the other one."""
     with closing(connect(database.driver, pgbouncer.port)) as connection:
 
         def switch():

@@ -54,7 +54,10 @@ class Group:
         output("snapshot", "save", str(self.backup), *self.at)
 
     def restore(self):
-        """From new copies of the backup, so no `.restores` file tells the attempts apart. Returns the last output."""
+        """Restore each member, and return the last output.
+
+        Each restore uses a new copy of the backup, so that no `.restores` file distinguishes the attempts.
+        """
         peers = ",".join(f"{name}={address}" for name, address in self.peers.items())
         for name in self.peers:
             shutil.rmtree(data_dir := self.directory / name, ignore_errors=True)
@@ -145,7 +148,7 @@ def test_an_intent_in_the_backup_is_not_aborted_for_lack_of_a_row(directory, dat
         group.save()
         if not has_row:
             node.transactions.register("one", connect=database.connect)
-            until(lambda: not adapt(database.open()).marked(), "the old group to finish it")
+            until(lambda: not adapt(database.open()).marked(), "the old group to finish the transaction")
     group.restore()
     with group.running() as [node]:
         node.transactions.register("one", connect=database.connect)

@@ -218,7 +218,7 @@ def test_a_server_crash(here, clients, postgres):
 
 def test_an_unknown_driver_is_trusted_only_as_a_participant():
     class OperationalError(Exception):
-        """As of Celery's broker library, or of a database driver."""
+        """Both Celery's broker library and database drivers have an exception with this name."""
 
     for error in (OperationalError(), ConnectionResetError(), TimeoutError()):
         assert (is_transient(error), is_transient_for_participant(error)) == (False, True)

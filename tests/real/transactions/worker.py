@@ -38,7 +38,7 @@ class Committer:
         self._stop = ""
         self._reached, self._go = threading.Event(), threading.Event()
         self._mute = self._deaf = False
-        # A worker finds its own ways to its member, so its link is cut here and not by a proxy.
+        # A worker discovers its member's addresses itself and would bypass a proxy, so its link is cut here.
         caller, connection = here._caller, here._caller.loop.engine.connection
         send, receive, hand_over = connection._send_frame, connection.receive, caller.loop.send
         connection._send_frame = lambda *frame: self._mute or send(*frame)

@@ -28,12 +28,13 @@ class Setup(NamedTuple):
     workers: int
     #: The number of tasks that wait at the same time in processes that must not serve.
     tasks: int = 0
-    #: The rules that CI runs. The other rules are slow variants.
+    #: The rules that CI runs. The others are slow variants. A rule is the application's entry point: "open" or
+    #: "from_env".
     default: tuple[str, ...] = PLUGIN
     rules: tuple[str, ...] = BOTH
 
 
-#: The Django rows that have an event loop.
+#: The Django setups that have an event loop.
 ASYNC = ("django-asgi", "django-asgi-daphne", "django-asgi-channels", "django-worker")
 #: The leader loop and the shard items.
 ROLES = 7
@@ -120,7 +121,7 @@ def during_a_run(server, action):
 
 
 def prepare(name, rule, directory, stack, request):
-    """Start the servers that the row needs, and return the application's environment variables."""
+    """Start the servers that the setup `name` needs, and return the application's environment variables."""
     # gunicorn creates its control socket in one of these directories.
     variables = dict.fromkeys(["HOME", "XDG_RUNTIME_DIR"], str(directory)) | {"RULE": rule}
     for file in ("inspecting", "edited.py", "events"):
@@ -133,7 +134,7 @@ def prepare(name, rule, directory, stack, request):
         variables["STOP_ON_SIGTERM"] = "1"
     if "django" in name:
         server = request.getfixturevalue("postgres")
-        for database in databases.NAMES:  # each row runs its own migrations
+        for database in databases.NAMES:  # each setup runs its own migrations
             server.ask("DROP OWNED BY app", database)
         variables |= {
             "DJANGO_SETTINGS_MODULE": "real.contrib.serving.project.settings",

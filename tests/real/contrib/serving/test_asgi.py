@@ -130,7 +130,7 @@ def test_the_test_clients_of_an_unknown_runner_start_nothing(here, directory):
     assert not (directory / "data").exists()
 
 
-def test_a_known_runner_gets_work_only_in_memory(here, directory, monkeypatch):
+def test_under_pytest_the_work_runs_only_in_an_in_memory_group(here, directory, monkeypatch):
     monkeypatch.setattr(frameworks, "is_pytest", True)
     ran = declare(here)
     app = asgi.Middleware(Starlette(), here)
@@ -143,7 +143,7 @@ def test_a_known_runner_gets_work_only_in_memory(here, directory, monkeypatch):
     assert not (directory / "data").exists()
 
 
-def test_the_older_plugin_warns_a_test_that_runs_real_work(here, monkeypatch):
+def test_the_lifespan_plugin_warns_a_test_that_runs_real_work(here, monkeypatch):
     monkeypatch.setattr(frameworks, "is_pytest", True)
     with pytest.warns(RuntimeWarning, match="in the real group"):
         run_lifespan(Starlette(lifespan=asgi.lifespan(here)), TEST_CLIENT)

@@ -1,4 +1,4 @@
-"""The forms of leader work, combined on one election."""
+"""`on_leader`, `on_elected`, `run`, `lead` and `leader_only` work together on one election, and misuse is reported."""
 
 import asyncio
 import itertools
@@ -42,7 +42,7 @@ def warnings(caplog):
 
 
 class Work:
-    """Work that lasts until the test ends it, even if it is told to stop."""
+    """Work that lasts until the test ends it, even if it is asked to stop."""
 
     def __init__(self):
         self.leadership = None
@@ -209,7 +209,7 @@ def test_run_discards_the_result_of_a_term_that_a_hook_has_failed(node):
         assert run.result(MAX_WAIT) is None
 
 
-def test_the_candidate_of_leader_only_yields_to_its_own_process_once_that_serves(here, tmp_path):
+def test_leader_only_hands_the_leadership_to_the_hook_of_its_own_process_after_start(here, tmp_path):
     tick = here.leader_only("leader")(lambda leadership: leadership)
     before = until(tick)
     terms = []
@@ -264,7 +264,7 @@ def test_a_forgotten_volunteer_is_reported_in_a_process_that_serves(here, caplog
 
 
 @pytest.mark.parametrize("has_leader", [False, True])
-def test_a_call_before_serving_warns_if_nobody_leads(here, tmp_path, caplog, monkeypatch, has_leader):
+def test_a_call_before_serving_warns_if_there_is_no_leader(here, tmp_path, caplog, monkeypatch, has_leader):
     monkeypatch.setattr(mistakes, "_QUERY_SECONDS", MAX_WAIT)
     with coord.open(data_dir=tmp_path, registry=None, options=STEADY) as other:
         if has_leader:

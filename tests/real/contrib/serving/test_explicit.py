@@ -1,4 +1,4 @@
-"""A handle from `from_env` serves only where it is told to, and work that no process serves is reported."""
+"""A `from_env` handle runs background work only after an explicit start. Work that no process serves is reported."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_the_variable_overrides_start(here, monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("kind", ["fork", "pool"])
-def test_a_child_inherits_neither_start_nor_the_variable_of_its_pool_and_has_no_fallback(directory, kind):
+def test_a_forked_child_or_pool_worker_reports_its_work_instead_of_serving_it(directory, kind):
     assert run(str(PROGRAMS / "unserved_child.py"), kind, directory=directory).split() == ["waited", "True"]
 
 
@@ -133,7 +133,7 @@ def check_started(here, monkeypatch):
 
 @pytest.mark.parametrize("keys", [None, coord.Keys("5d" * 32)], ids=["plain", "keys"])
 def test_an_unused_handle_reports_only_the_work_that_no_process_serves(here, directory, monkeypatch, caplog, keys):
-    """It may belong to a script that launches a server, or to a command that runs beside one."""
+    """The handle may belong to a script that launches a server, or to a command that runs beside the server."""
     declare(here)
     with coord.from_env(data_dir=directory, registry=None, keys=keys) as worker:
         check_started(here, monkeypatch)

@@ -1,4 +1,4 @@
-"""Hooks, decorators and watches that must not leave work out silently."""
+"""Hooks, decorators and watches never skip work silently: they run it, or report why they cannot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The details of the plugins. test_servers.py runs them under the production servers."""
+"""When the WSGI, ASGI, Flask and Celery plugins start and stop work. test_servers.py uses production servers."""
 
 from __future__ import annotations
 
@@ -82,13 +82,13 @@ def test_the_application_loads_while_the_group_is_down(outside_pytest, directory
 
 
 @pytest.mark.parametrize("make", [coord.aio.from_env, coord.aio.open])
-def test_the_work_runs_inside_the_own_lifespan_each_time(directory, make):
+def test_the_work_runs_inside_the_applications_lifespan_each_time(directory, make):
     fastapi = pytest.importorskip("fastapi")
     here, steps = make(data_dir=directory, registry=None), []
 
     @asynccontextmanager
     async def own(app):
-        async with here.election("leader").lead(timeout=MAX_WAIT):  # the hook would never give this up
+        async with here.election("leader").lead(timeout=MAX_WAIT):  # the hook would never release this
             steps.append("startup")
         yield {"state": 1}
         await here.config.put("stopped", True)
@@ -115,8 +115,8 @@ def test_the_work_runs_inside_the_own_lifespan_each_time(directory, make):
         steps.clear()
 
 
-def test_a_lifespan_follows_one_that_ended_during_the_start(here, monkeypatch):
-    """Short tests with a TestClient do this."""
+def test_a_second_lifespan_serves_after_the_first_ended_during_the_start(here, monkeypatch):
+    """A short test with a TestClient can end its lifespan before the coordinator has started."""
     starter, backend, steps = caller_of(here).lifecycle, backend_of(here), []
     begin_run, forget_run, reopen = backend.begin_run, backend.forget_run, starter.reopen
 
@@ -247,5 +247,5 @@ def test_a_uwsgi_master_without_fork_hooks_keeps_no_thread(directory, monkeypatc
     assert log.count("threads: 1\n") == 2, log
     assert "Pass --py-call-uwsgi-fork-hooks or --lazy-apps" in log
     assert "own hook" in log
-    assert "blocked: SIGHUP\n" in log  # uWSGI's handler would exit on this thread, and cut the work off
+    assert "blocked: SIGHUP\n" in log  # uWSGI's handler would exit on this thread, and interrupt the work
     assert "worker 1 reads True" in log

@@ -1,4 +1,4 @@
-"""A wrong or failed recognition of the host costs at most a convenience."""
+"""Background work still runs if coord misidentifies its server, or cannot inspect it. Test runs start no real work."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_real_request_overrules_any_role(here, monkeypatch):
     ran = declare(here)
     app = flask.Flask("shop")
     Coord(here, app)
-    app.test_client().get("/", environ_base={"wsgi.file_wrapper": iter})  # uWSGI may set no other sign
+    app.test_client().get("/", environ_base={"wsgi.file_wrapper": iter})  # uWSGI may set no other marker
     until(lambda: len(ran) == 3)
 
 
@@ -194,7 +194,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("runner", ["-m pytest", "-m unittest", "test_shop.py"])
-def test_a_test_run_stays_away_from_the_real_group(directory, runner):
+def test_a_test_run_does_not_open_the_real_group(directory, runner):
     (directory / "shop.py").write_text(APPLICATION)
     (directory / "conftest.py").write_text("import shop")
     (directory / "test_shop.py").write_text(TEST)

@@ -1,4 +1,4 @@
-"""The overrides, the reports about work without a server, and the ways in which a process finishes."""
+"""`serve=` and COORD_SERVE, the reports about work that no process serves, and how a process finishes its work."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_the_variable_overrides_the_argument(directory, monkeypatch, argument, v
     monkeypatch.setenv("COORD_SERVE", variable)
     with coord.open(data_dir=directory, registry=None, serve=argument) as here:
         here.on_leader(lambda leadership: None)
-        # It queues behind the first candidate, if that one campaigns.
+        # This candidate queues behind the hook's candidate, which campaigns only if the process serves.
         other = here.election("leader")
         try:
             with other.lead(timeout=0):
@@ -48,7 +48,7 @@ def test_invalid_settings_are_rejected(directory, monkeypatch):
         coord.open(data_dir=directory)
 
 
-def test_work_without_a_server_is_reported_until_it_has_one(directory, monkeypatch, caplog):
+def test_unserved_work_is_reported_until_a_process_serves_it(directory, monkeypatch, caplog):
     monkeypatch.setattr(serving, "UNSERVED_SECONDS", 0.5)
     registry = CollectorRegistry()
 
@@ -76,7 +76,7 @@ def test_a_gunicorn_master_serves_only_until_a_worker_does(directory, monkeypatc
         ran = declare(master)
         until(lambda: len(ran) == 3)
         term = master.election("leader").leader().token
-        time.sleep(2)  # it must not take itself for another server
+        time.sleep(2)  # the master must not mistake its own record for that of a serving worker
         assert master.election("leader").leader().token == term
         with coord.open(data_dir=directory, registry=None, serve=True) as worker:
             served = declare(worker)

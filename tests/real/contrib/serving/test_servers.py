@@ -1,6 +1,7 @@
 """One application under real servers: which processes serve, and whether their work finishes.
 
-Each row runs under two rules: `coord.open` with `start`, and `coord.from_env` with the framework's plugin.
+Each setup runs with two entry points, called rules here: `coord.open` with `start`, and `coord.from_env` with the
+framework's plugin.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ SETUPS = {
     "pool-spawn": Setup("real.contrib.serving.pool spawn", 0, tasks=2, default=NEITHER),
     "pool-forkserver": Setup("real.contrib.serving.pool forkserver", 0, tasks=2, default=NEITHER),
 }
-#: These rows start and stop the hosts that test_start_and_stop.py lacks.
+#: These setups start and stop the frameworks that test_start_and_stop.py does not cover.
 OLDEST = ("celery", "rq", "dramatiq", "django-reloader")
 
 
@@ -104,7 +105,7 @@ def marks(name, rule):
 
 
 ROWS = [pytest.param(name, rule, marks=marks(name, rule)) for name, setup in SETUPS.items() for rule in setup.rules]
-#: The words of a command that need a module of another name.
+#: The third-party module that a command needs if it contains this argument.
 MODULES = {"real.contrib.serving.asgi:app": "starlette", "real.contrib.run_uwsgi": "pyuwsgi"}
 
 
@@ -130,7 +131,7 @@ def edit_the_code(server, worker):
 
 
 def replace_workers(name, server, workers):
-    """Make the server replace its workers during a run, if it has a way to do so. Returns whether it has."""
+    """Make the server replace its workers during a run. Returns False if this server cannot do that."""
     if "max-requests" in name:
         during_a_run(server, partial(exceed_max_requests, server))
         until(lambda: server.get() or pids(server, "request") != workers, "the worker is replaced", interval=0.1)
@@ -144,7 +145,7 @@ def replace_workers(name, server, workers):
 
 
 def await_checks(name, rule, server):
-    """Wait for the framework's own jobs. Django's must run more often in one process than its pools are large."""
+    """Wait for the jobs that use the framework. Django's must run twice in one process, to reuse a connection."""
 
     def has_run(kind, times):
         return any(count >= times for (_, each), count in Counter(events(server, "checked")).items() if each == kind)

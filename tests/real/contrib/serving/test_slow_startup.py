@@ -1,4 +1,4 @@
-"""A server that is still migrating is not told that no process serves its work."""
+"""A server that is still running its migration logs no warning about work that no process serves."""
 
 import subprocess
 import sys

@@ -1,4 +1,7 @@
-"""The details of `coord worker`. test_servers.py runs it with every kind of work, and through manage.py."""
+"""`coord worker`: factories, signals, the grace period, logging and usage errors.
+
+test_servers.py runs the command with every kind of work, and through manage.py.
+"""
 
 from __future__ import annotations
 

@@ -198,7 +198,7 @@ def test_a_callback_fails_in_its_own_context(application, failures, kind, style)
     assert set(inherited) == {""}
 
 
-def test_a_callback_that_waited_for_an_event_loop_does_not_inherit_from_the_request_that_brought_one():
+def test_a_callback_does_not_inherit_the_context_of_the_request_that_provides_its_event_loop():
     seen = queue.SimpleQueue()
 
     async def callback(event):

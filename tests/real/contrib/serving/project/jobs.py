@@ -1,4 +1,4 @@
-"""Jobs that use both databases. With the plugin, they never close their connections, and only it imports them."""
+"""Jobs that use both databases. With the Django plugin, they rely on it to import them and close their connections."""
 
 import os
 

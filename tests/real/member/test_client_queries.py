@@ -196,7 +196,7 @@ def test_too_many_queries(three: Group, client: RawClient, member: str) -> None:
     most = three.options.max_client_questions
     for number in range(1000, 1000 + most + 3):
         client.send(member, QueryRequest(number, "get", ("k",), min_index=1 << 40))
-    client.until(lambda: len(client.all(Busy)) == 3, "it says so")
+    client.until(lambda: len(client.all(Busy)) == 3, "the member replies that it is busy")
     assert {busy.reason for busy in client.all(Busy)} == {QUERIES}
     assert [busy.number for busy in client.all(Busy)] == list(range(1000 + most, 1000 + most + 3))
     service = three.nodes[member]._caller.running_loop().engine.service

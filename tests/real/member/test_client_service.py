@@ -228,7 +228,7 @@ def test_a_session_that_is_not_renewed_expires_and_its_client_is_notified(three:
     member = leader_first(three)[1]
     client = make_client().open(member, ttl=1.0)
     # The first AttachResponse answered the Attach that preceded the session.
-    client.until(lambda: len(client.all(AttachResponse)) > 1, "word of the end")
+    client.until(lambda: len(client.all(AttachResponse)) > 1, "the member reports the end of the session")
     assert client.all(AttachResponse)[-1].state == OVER
     client.send(member, Renew(client.session, 1))
     assert client.next(AttachResponse).state == OVER

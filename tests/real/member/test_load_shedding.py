@@ -136,7 +136,7 @@ def test_the_pending_bytes_of_all_clients_are_bounded(
         client.until(lambda: client.all(Taken) or client.all(Busy), "an answer")  # noqa: B023
     assert service_of(three, member)._bytes <= 64 * KIB + 11 * KIB
     late = others[-1]
-    busy = late.until(lambda: late.all(Busy), "it says so")[0]
+    busy = late.until(lambda: late.all(Busy), "the member replies that it is busy")[0]
     assert busy == Busy(SUBMIT, late.stream, BYTES)
     # Once there is room, all commands are applied.
     for node in three.nodes.values():
@@ -151,7 +151,7 @@ def test_the_pending_bytes_of_all_clients_are_bounded(
             late.start_over(member)
         return not late.unanswered
 
-    late.until(again, "all is done")
+    late.until(again, "all requests have completed")
 
 
 def test_commands_that_are_not_for_clients(three: Group, member: str, make_client: Maker) -> None:

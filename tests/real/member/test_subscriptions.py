@@ -289,7 +289,7 @@ def test_too_many_watches(three: Group, client: RawClient, member: str) -> None:
             # Wait for the responses. Otherwise the member would treat the requests as a flood, or drop unread
             # responses.
             client.until(partial(_has_update, client, number), "the answers so far")
-    client.until(lambda: len(client.all(Busy)) == 2, "it says so")
+    client.until(lambda: len(client.all(Busy)) == 2, "the member replies that it is busy")
     assert {(busy.what, busy.reason) for busy in client.all(Busy)} == {("watch", WATCHES)}
     client.send(member, Unwatch(3))
     client.send(member, Observe(5000, "one more"))

@@ -250,7 +250,7 @@ def test_thirty_processes_bootstrap_one_group():
 def test_a_process_joins_before_it_is_listed():
     sim, _ = settled(3)
     pod = sim.add_pod(listed_after=math.inf)
-    sim.wait_for(lambda: pod.ready, "it to join")
+    sim.wait_for(lambda: pod.ready, "the new pod to join")
 
 
 def test_a_process_whose_answer_omits_the_members_is_found_by_them():
@@ -319,7 +319,7 @@ def test_a_spare_refers_a_joiner_to_the_leader():
     sim, _, (spare,) = with_spares(1)
     pod = sim.add_pod(listed_after=math.inf)
     show([pod], [spare])
-    sim.wait_for(lambda: pod.replica.discovery.spare, "it to reach the leader")
+    sim.wait_for(lambda: pod.replica.discovery.spare, "the new pod to reach the leader")
 
 
 def test_spares_do_not_bootstrap_even_after_a_restart():
@@ -374,7 +374,7 @@ def test_a_process_stops_if_it_cannot_record_that_it_has_seen_a_group(monkeypatc
     monkeypatch.setattr("coord._member.seeds.record_seen_group", fail)
     sim.stopped = lambda process: sim.process_ended(process, power=False)
     pod = sim.add_pod()
-    sim.wait_for(lambda: pod.process is None, "it to stop")
+    sim.wait_for(lambda: pod.process is None, "the pod to stop")
     assert isinstance(pod.replica.failure, StorageError)
 
 
@@ -435,7 +435,7 @@ def test_a_sole_voter_that_restarts_checks_dns_before_it_elects_itself():
     show(sim.pods.values(), None)
     sim.run(20)
     sim.start_pod(single)
-    sim.wait_for(lambda: single.process is None, "it to stop")
+    sim.wait_for(lambda: single.process is None, "the sole voter to stop")
     assert single.replica.core.term == term
 
 

@@ -180,7 +180,7 @@ def test_2660_leases_are_lost_while_there_is_no_leader(group: Group) -> None:
     group.partition(*group.names)
     group.run(30.0)
     group.heal()
-    group.wait_until(lambda: all(hold.held() for hold in holds.values()), 20, "all holds to stand again")
+    group.wait_until(lambda: all(hold.held() for hold in holds.values()), 20, "all holds to be valid again")
 
 
 def test_9888_keys_with_a_ttl_live_for_ever_when_elections_are_frequent(group: Group) -> None:
@@ -261,7 +261,7 @@ def test_campaign_a_candidate_whose_session_expired_in_the_queue_becomes_the_lea
     leader = group.leader().election("e").leader()
     assert leader is None, "the candidate's place in the queue must end with its session"
     group.heal()
-    group.wait_until(lambda: second.is_leader, 30, "the candidate to stand again")
+    group.wait_until(lambda: second.is_leader, 30, "the candidate to campaign again")
 
 
 def test_22123_a_resignation_without_an_answer_is_forgotten(group: Group) -> None:

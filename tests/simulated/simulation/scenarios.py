@@ -87,7 +87,7 @@ def leader_of(sim: GroupSimulation, *, newer_than: int = 0) -> SimProcess:
         cores = [(process, process.replica.core) for process in sim.alive()]
         return [process for process, core in cores if core.is_established_leader and core.term > newer_than]
 
-    until(sim, leading, f"somebody leads a term after {newer_than}")
+    until(sim, leading, f"a member leads a term after {newer_than}")
     return leading()[0]
 
 
@@ -180,13 +180,13 @@ def longest_log_in_the_oldest_term(seed: int) -> None:
         for name in others:
             sim.stay_dead.discard(name)
             sim.revive(name)
-        until(sim, elected, "another leads")
+        until(sim, elected, "another member leads")
         sim.stay_dead.update(others)
         for name in others:
             # None of the new leader's entries has become durable or reached another member.
             sim.kill(name, power=True)
         let_pass(sim, 0.1)
-    until(sim, lambda: old.replica.core.role != LEADER, "the older leader gives up")
+    until(sim, lambda: old.replica.core.role != LEADER, "the old leader steps down")
     sim.network.heal()
     sim.stay_dead.discard(others[0])
     sim.revive(others[0])
@@ -214,7 +214,7 @@ def late_word_to_take_over(seed: int) -> None:
     sim.network.restore([(leader.name, target)])
     other = leader_of(sim, newer_than=core.term)
     assert other.name == target and core.role == LEADER
-    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
+    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the transfer is aborted")
     answers = read(sim, leader)
     sim.network.heal()
     let_pass(sim, 5)
@@ -299,7 +299,7 @@ def power_lost_after_a_lonely_mark(seed: int) -> None:
     for _ in range(3):
         for name in sim.names:
             sim.kill(name, power=True)
-        until(sim, lambda: len(sim.alive()) == len(sim.names), "all are back")
+        until(sim, lambda: len(sim.alive()) == len(sim.names), "all members have restarted")
         leader = leader_of(sim)
         let_pass(sim, 1)
         sim.write(leader, 300)
@@ -319,7 +319,7 @@ def late_word_when_the_lease_is_back(seed: int) -> None:
     sim.network.cut([(leader.name, target)])
     word = TimeoutNow(core.term, core.log.last_index)
     assert sim.transfer(leader, target)
-    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the handing over is given up")
+    until(sim, lambda: core.leading is None or core.leading.transfer_state is None, "the transfer is aborted")
     sim.network.heal()
     follower = sim.process(target).replica.core
     until(sim, lambda: core.lease_until() > leader.local(), "the lease is back")
@@ -401,17 +401,17 @@ def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
     sim.stay_dead.add(behind)
     sim.kill(behind, power=False)
     # The member would have to name its old session to replace it, but it will not learn of that session.
-    until(sim, lambda: not sim.truth.machine.session_of(behind), "its older session is over")
+    until(sim, lambda: not sim.truth.machine.session_of(behind), "the member's old session has ended")
     sim.stay_dead.discard(behind)
     sim.network.cut([(name, behind) for name in others if name != leader.name])
     sim.revive(behind)
     process = sim.process(behind)
-    until(sim, lambda: process.replica.core.leader == leader.name, "it follows")
+    until(sim, lambda: process.replica.core.leader == leader.name, "the member follows the leader")
     # The leader still opens the member's session, but the member receives nothing more.
     sim.network.cut([(leader.name, behind)])
     replies: list[Any] = []
     process.propose(commands.put, ("k", b"1"), replies.append)
-    until(sim, lambda: sim.truth.machine.store.get("k"), "it is written")
+    until(sim, lambda: sim.truth.machine.store.get("k"), "the write has committed")
     sim.network.cut(between([behind], others))
     assert not process.replica.session_open and not replies
     for _ in range(40):
@@ -420,10 +420,10 @@ def a_session_comes_and_goes_within_a_snapshot(seed: int) -> None:
     assert not any(session.owner == behind for session in sim.truth.machine.sessions.values())
     term = leader.replica.core.term
     sim.network.heal()
-    until(sim, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
-    until(sim, lambda: replies, "its caller is told")
+    until(sim, lambda: process.replica.counters.snapshots_installed, "the member installs a snapshot")
+    until(sim, lambda: replies, "the caller gets an answer")
     process.propose(commands.put, ("k", b"2"), replies.append)
-    until(sim, lambda: len(replies) == 2, "it writes again")
+    until(sim, lambda: len(replies) == 2, "the second write is answered")
     assert isinstance(replies[0], OutcomeUnknown) and replies[1][0] == 0
     assert leader.replica.core.term == term
 
@@ -453,7 +453,7 @@ def a_watch_ahead_of_its_member(seed: int) -> None:
         sim.write(leader, 3)
         let_pass(sim, 0.2)
     sim.network.heal()
-    until(sim, lambda: process.replica.counters.snapshots_installed, "it is taken past all that")
+    until(sim, lambda: process.replica.counters.snapshots_installed, "the member installs a snapshot")
     let_pass(sim, 1)
     told = []
     try:
@@ -484,7 +484,7 @@ def refusals_do_not_multiply(seed: int) -> None:
     let_pass(sim, 1.0)
     sim.network.heal()
     before, machine = sim.network.sent, sim.process(name).replica.machine
-    until(sim, lambda: machine.applied_index == sim.truth.committed, "it has caught up")
+    until(sim, lambda: machine.applied_index == sim.truth.committed, "the member has caught up")
     sent = sim.network.sent - before
     assert sent < 2800, f"{sent} messages to bring a member up to date by about a hundred batches"
 

@@ -87,7 +87,7 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     def elected() -> list[SimProcess]:
         return [process for process in sim.alive() if process.replica.core.role == LEADER]
 
-    until(sim, elected, "another leads")
+    until(sim, elected, "another member leads")
     second = elected()[0]
     sim.network.cut(between([second.name], others(sim, second.name)))
     core = second.replica.core
@@ -96,7 +96,7 @@ def a_change_waits_for_the_leaders_first_commit(seed: int) -> None:
     target = next(name for name in others(sim, first.name, second.name))
     before = core.history.latest_index
     order = ask(sim, second, REMOVE, target, force=True)
-    until(sim, lambda: order.answered or core.role != LEADER, "it gives up")
+    until(sim, lambda: order.answered or core.role != LEADER, "the change is refused or the leader steps down")
     assert core.history.latest_index == before, "the leader changed the membership before its first commit"
 
 
@@ -111,7 +111,7 @@ def a_membership_is_taken_back(seed: int) -> None:
     core = leader.replica.core
     sim.network.cut(between([leader.name], others(sim, leader.name)))
     ask(sim, leader, REMOVE, others(sim, leader.name)[0], force=True)
-    until(sim, lambda: core.membership.outgoing, "it is in its log")
+    until(sim, lambda: core.membership.outgoing, "the change is in the leader's log")
     let_pass(sim, 0.2)
     sim.kill(leader.name, power=False)
     again = back(sim, leader.name)
@@ -120,7 +120,7 @@ def a_membership_is_taken_back(seed: int) -> None:
     sim.write(other, 3)
     let_pass(sim, 0.5)
     sim.network.heal()
-    until(sim, lambda: has_all(sim, again), "it has the others' log")
+    until(sim, lambda: has_all(sim, again), "the old leader has the new leader's log")
     assert not again.replica.core.membership.outgoing and len(again.replica.core.voters) == 3
     carried_out(sim, ask(sim, other, REMOVE, leader.name))
 
@@ -138,7 +138,7 @@ def a_new_member_from_an_old_snapshot(seed: int) -> None:
     assert leader.replica.core.log.base > 0
     fresh = add_voter(sim, leader, "d")
     assert fresh.replica.counters.snapshots_installed
-    until(sim, lambda: has_all(sim, fresh), "it has everything")
+    until(sim, lambda: has_all(sim, fresh), "the new member has caught up")
 
 
 def one_far_behind_does_not_vote_yet(seed: int) -> None:
@@ -152,7 +152,7 @@ def one_far_behind_does_not_vote_yet(seed: int) -> None:
     furnish(sim, "d", "d")
     sim.revive("d")
     carried_out(sim, ask(sim, leader, ADD, "d", "d"))
-    until(sim, lambda: leader.replica.core.membership.members["d"].incarnation, "it is known")
+    until(sim, lambda: leader.replica.core.membership.members["d"].incarnation, "the leader knows d's incarnation")
     if votes(sim, "d", leader):
         return
     sim.network.cut(between(["d"], others(sim, "d")))
@@ -164,7 +164,7 @@ def one_far_behind_does_not_vote_yet(seed: int) -> None:
     let_pass(sim, 1.0)
     assert done, "a write waits for a member that is not a voter yet"
     sim.network.heal()
-    until(sim, lambda: votes(sim, "d", leader), "it votes at last")
+    until(sim, lambda: votes(sim, "d", leader), "d votes")
 
 
 def the_leader_is_removed_under_load(seed: int) -> None:
@@ -175,12 +175,12 @@ def the_leader_is_removed_under_load(seed: int) -> None:
     leader = leader_of(sim)
     let_pass(sim, 1.0)
     order = ask(sim, leader, REMOVE, leader.name)
-    until(sim, lambda: leader.replica.core.role != LEADER or leader.dead, "it leads no more", seconds=5.0)
+    until(sim, lambda: leader.replica.core.role != LEADER or leader.dead, "the leader steps down", seconds=5.0)
     began = sim.timeline.now
     other = leader_of(sim, newer_than=leader.replica.core.term)
     gap = sim.timeline.now - began
     assert gap < 0.5 * sim.options["a"].election_timeout[0], f"{gap:.2f} seconds without a leader"
-    until(sim, lambda: leader.dead, "it stops itself")
+    until(sim, lambda: leader.dead, "the removed leader stops")
     assert order.answered and not order.refused
     assert leader.name not in other.replica.core.membership.members
     sim.stay_dead.add(leader.name)
@@ -198,7 +198,7 @@ def who_asks_twice_gets_it_once(seed: int) -> None:
     back(sim, lost)
     orders = [ask(sim, process, REPLACE, lost, lost) for process in (leader, sim.process(asks))]
     until(sim, lambda: all(order.answered for order in orders), "both are answered")
-    until(sim, lambda: votes(sim, lost, leader), "it votes again")
+    until(sim, lambda: votes(sim, lost, leader), "the replacement votes")
     let_pass(sim, 2.0)
     made = [order for order in orders if order.made_at]
     assert len(made) == 1, f"carried out at {[order.made_at for order in orders]}"
@@ -214,15 +214,15 @@ def a_lost_disk_is_refused_and_then_replaced(seed: int) -> None:
     sim.kill(lost)
     sim.replace_disk(lost)
     process = back(sim, lost)
-    until(sim, lambda: repr(lost) in process.replica.refusals.reason, "it is told")
+    until(sim, lambda: repr(lost) in process.replica.refusals.reason, "the member learns that it is rejected")
     carried_out(sim, ask(sim, leader, REPLACE, lost, lost))
     core = leader.replica.core
     assert len(core.voters) == 3, f"the voters are {core.voters}"
-    until(sim, lambda: votes(sim, lost, leader), "it votes again")
+    until(sim, lambda: votes(sim, lost, leader), "the replacement votes")
     assert core.voters == tuple(sorted(sim.names)), f"the voters are {core.voters}"
     out(sim, other)
     sim.write(leader, 1)
-    until(sim, lambda: has_all(sim, process) and sim.truth.committed == core.commit, "it counts again")
+    until(sim, lambda: has_all(sim, process) and sim.truth.committed == core.commit, "the replacement counts")
 
 
 def a_removed_name_comes_back(seed: int) -> None:
@@ -246,13 +246,13 @@ def a_removed_name_comes_back(seed: int) -> None:
     carried_out(sim, ask(sim, leader, ADD, again, again))
     process = back(sim, again)
     core = process.replica.core
-    until(sim, lambda: core.commit > 5 or votes(sim, again, leader), "it has begun to read")
+    until(sim, lambda: core.commit > 5 or votes(sim, again, leader), "the member has started to catch up")
     sim.network.cut(between([again], others(sim, again)))
     let_pass(sim, 20.0)
     assert core.role == FOLLOWER or votes(sim, again, leader), "it campaigns because its name once had a vote"
     sim.network.heal()
-    until(sim, lambda: votes(sim, again, leader), "it votes again")
-    until(sim, lambda: has_all(sim, process), "it has everything")
+    until(sim, lambda: votes(sim, again, leader), "the member votes again")
+    until(sim, lambda: has_all(sim, process), "the member has caught up")
 
 
 def removed_unheard(sim: GroupSimulation, *, snapshots: bool) -> str:
@@ -295,8 +295,8 @@ def an_old_directory_runs_on(seed: int) -> None:
     let_pass(sim, 10.0)
     assert not leader.replica.core.membership.members[name].incarnation, "an old directory is taken for the new one"
     sim.revive(place)
-    until(sim, lambda: votes(sim, name, leader), "the new one votes")
-    until(sim, lambda: has_all(sim, sim.process(place)), "it has everything")
+    until(sim, lambda: votes(sim, name, leader), "the new member votes")
+    until(sim, lambda: has_all(sim, sim.process(place)), "the new member has caught up")
 
 
 def an_old_directory_where_a_new_one_is_awaited(seed: int) -> None:
@@ -313,15 +313,15 @@ def an_old_directory_where_a_new_one_is_awaited(seed: int) -> None:
     carried_out(sim, ask(sim, leader, ADD, name, name))
     old = sim.process(name)
     sim.network.heal()
-    until(sim, lambda: old.dead, "the old one stops itself")
+    until(sim, lambda: old.dead, "the old member stops")
     let_pass(sim, 3.0)
     assert not leader.replica.core.membership.members[name].incarnation, "an old directory is taken for the new one"
     out(sim, name)
     sim.replace_disk(name)
     sim.starts[name] = StartArguments(dict(sim.addresses), join=True)
     process = back(sim, name)
-    until(sim, lambda: votes(sim, name, leader), "the new one votes")
-    until(sim, lambda: has_all(sim, process), "it has everything")
+    until(sim, lambda: votes(sim, name, leader), "the new member votes")
+    until(sim, lambda: has_all(sim, process), "the new member has caught up")
 
 
 def a_late_answer_of_one_that_was_removed(seed: int) -> None:
@@ -334,14 +334,14 @@ def a_late_answer_of_one_that_was_removed(seed: int) -> None:
     leader = leader_of(sim)
     first = add_voter(sim, leader, "d")
     carried_out(sim, ask(sim, leader, REMOVE, "d"))
-    until(sim, lambda: first.dead, "it stops itself")
+    until(sim, lambda: first.dead, "the removed member stops")
     furnish(sim, "d2", "d")
     carried_out(sim, ask(sim, leader, ADD, "d", "d2"))
     late = AppendResponse(leader.replica.core.term, False, 1, 1)
     sim.network.send("d", leader.name, encode(first.replica.identity, leader.member, late))
     let_pass(sim, 1.0)
     sim.revive("d2")
-    until(sim, lambda: votes(sim, "d", leader), "the second votes")
+    until(sim, lambda: votes(sim, "d", leader), "the second d votes")
 
 
 def another_groups_leader_introduces_itself(seed: int) -> None:
@@ -366,7 +366,7 @@ def another_groups_leader_introduces_itself(seed: int) -> None:
         )
         assert "ipc://elsewhere" not in process.peers.values(), f"{process.name} uses the other group's address"
     sim.write(leader, 1)
-    until(sim, lambda: all(has_all(sim, process) for process in sim.alive()), "all go on")
+    until(sim, lambda: all(has_all(sim, process) for process in sim.alive()), "all members apply a write")
 
 
 def two_of_one_name_ask_for_one_vote(seed: int) -> None:
@@ -464,7 +464,7 @@ def three_of_four_and_each_lacks_something(seed: int) -> None:
     sim.network.heal()
     assert leader_of(sim, newer_than=term).name == "d"
     for process in sim.alive():
-        until(sim, lambda process=process: has_all(sim, process), f"{process.name} has all")
+        until(sim, lambda process=process: has_all(sim, process), f"{process.name} has caught up")
 
 
 def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
@@ -483,7 +483,7 @@ def one_slept_while_its_leader_got_another_disk(seed: int) -> None:
     carried_out(sim, ask(sim, leader, REPLACE, moves, place))
     out(sim, moves)
     sim.revive(place)
-    until(sim, lambda: votes(sim, moves, leader), "it votes again")
+    until(sim, lambda: votes(sim, moves, leader), "the replacement votes")
     let_pass(sim, 1.0)
     assert sim.transfer(leader, moves)
     other = leader_of(sim, newer_than=leader.replica.core.term)
@@ -512,7 +512,7 @@ def removed_without_notice(seed: int) -> None:
     core, process = leader.replica.core, sim.process(gone)
     term = core.term
     sim.network.heal()
-    until(sim, lambda: process.dead, "it stops itself")
+    until(sim, lambda: process.dead, "the removed member stops")
     let_pass(sim, 5.0)
     assert core.role == LEADER and core.term == term, "a removed member deposed the leader"
 
@@ -528,11 +528,11 @@ def replaced_while_it_runs(seed: int) -> None:
     old = others(sim, leader.name)[0]
     process = sim.process(old)
     carried_out(sim, ask(sim, leader, REPLACE, old, old))
-    until(sim, lambda: process.dead, "it stops itself")
+    until(sim, lambda: process.dead, "the replaced member stops")
     sim.replace_disk(old)
     sim.starts[old] = StartArguments(dict(sim.addresses), join=True)
     back(sim, old)
-    until(sim, lambda: votes(sim, old, leader), "the new one votes")
+    until(sim, lambda: votes(sim, old, leader), "the replacement votes")
 
 
 def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
@@ -556,7 +556,7 @@ def a_leader_that_followed_the_one_it_replaces(seed: int) -> None:
     sim.network.cut(between([old], [third]))
     let_pass(sim, 0.01)
     sim.network.restore([(old, first.name)])
-    until(sim, lambda: core.leader == old and first.peers[old] == address_of(old), "it is listened to")
+    until(sim, lambda: core.leader == old and first.peers[old] == address_of(old), "the first leader follows it")
     out(sim, old)
     sim.network.heal()
     until(sim, lambda: core.role == LEADER, "the first leads again")
@@ -581,16 +581,16 @@ def refused_by_one_that_lags(seed: int) -> None:
     carried_out(sim, ask(sim, leader, REPLACE, moves, place))
     out(sim, moves)
     sim.revive(place)
-    until(sim, lambda: votes(sim, moves, leader), "it votes again")
+    until(sim, lambda: votes(sim, moves, leader), "the replacement votes")
     let_pass(sim, 1.0)
     sim.network.heal()
     sim.network.cut(between([sleeps, place], others(sim, sleeps, place)))
     process = sim.process(place)
-    until(sim, lambda: process.dead or process.replica.core.refusing, "it is refused")
+    until(sim, lambda: process.dead or process.replica.core.refusing, "the replacement is rejected")
     let_pass(sim, 10.0)
     assert not process.dead
     sim.network.heal()
-    until(sim, lambda: has_all(sim, process), "it has everything")
+    until(sim, lambda: has_all(sim, process), "the replacement has caught up")
 
 
 def two_changes_asked_for_at_once(seed: int) -> None:
@@ -622,11 +622,11 @@ def a_learner_is_promoted_when_asked(seed: int) -> None:
     sim.revive("d")
     carried_out(sim, ask(sim, leader, ADD, "d", "d", learner=True))
     learner = sim.process("d")
-    until(sim, lambda: has_all(sim, learner), "it has everything")
+    until(sim, lambda: has_all(sim, learner), "the learner has caught up")
     let_pass(sim, 5.0)
     assert not votes(sim, "d", leader)
     carried_out(sim, ask(sim, learner, PROMOTE, "d"))
-    until(sim, lambda: votes(sim, "d", leader), "it votes")
+    until(sim, lambda: votes(sim, "d", leader), "d votes")
 
 
 CHANGE_SCENARIOS = [

@@ -20,14 +20,14 @@ def four_voters(seed):
 def a_demoted_leader_hands_over_and_stays_a_learner(seed: int) -> None:
     sim, leader = four_voters(seed)
     carried_out(sim, ask(sim, leader, DEMOTE, leader.name, learner=True))
-    until(sim, lambda: leader.replica.core.leader not in (None, leader.name), "another leads")
+    until(sim, lambda: leader.replica.core.leader not in (None, leader.name), "another member leads")
     out(sim, leader.name)
     learner = back(sim, leader.name)
     let_pass(sim, 5.0)
-    until(sim, lambda: has_all(sim, learner), "it has everything")
+    until(sim, lambda: has_all(sim, learner), "the learner has caught up")
     assert not votes(sim, learner.name, learner)
     carried_out(sim, ask(sim, learner, PROMOTE, learner.name))
-    until(sim, lambda: votes(sim, learner.name, learner), "it votes")
+    until(sim, lambda: votes(sim, learner.name, learner), "the learner votes")
 
 
 def of_four_demotions_at_once_one_is_made(seed: int) -> None:

@@ -122,13 +122,13 @@ def power_lost_in_the_middle_of_writes(seed: int) -> None:
 
     for number in range(9):
         leader, name = leader_of(sim), sim.names[number % 3]
-        until(sim, lambda: len(sim.alive()) == len(sim.names), "all are back")
+        until(sim, lambda: len(sim.alive()) == len(sim.names), "all members have restarted")
         let_pass(sim, 0.2)
         sim.disks[name].before = crash
         for key in range(5):
             leader.propose(commands.put, (f"w{key}", b"x" * 300), lambda reply: None)
         process = sim.process(name)
-        until(sim, partial(getattr, process, "dead"), "it loses power")
+        until(sim, partial(getattr, process, "dead"), "the member loses power")
 
 
 def _left_behind(seed: int) -> tuple[GroupSimulation, str, str]:

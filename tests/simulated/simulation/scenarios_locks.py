@@ -82,10 +82,10 @@ def an_old_leader_acknowledges_late(seed: int) -> None:
     held, waits = _holds(sim, holder), _ask(sim, waiter)
     let_pass(sim, 0.5)
     _cut_off(sim, leader, holder)
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     let_pass(sim, 3.0)
     sim.network.heal()
-    until(sim, lambda: held.ended == LOST, "who had it hears that it is lost")
+    until(sim, lambda: held.ended == LOST, "the holder learns that it lost the lock")
     _nothing_is_left(sim, held, waits)
 
 
@@ -101,7 +101,7 @@ def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
     held, waits = _holds(sim, away, delay=0), _ask(sim, heir)
     session = held.request.session
     _cut_off(sim, away)
-    until(sim, lambda: _ends_in_the_log(leader, session), "the leader ends its session")
+    until(sim, lambda: _ends_in_the_log(leader, session), "the leader proposes the session's expiry")
     sim.network.cut(between([leader.name], [process.name for process in rest]))
     let_pass(sim, 0.01)
     assert sim.truth.machine.has_session(session), "the expiry committed too early for this scenario"
@@ -109,9 +109,9 @@ def an_uncommitted_end_is_committed_by_the_next_leader(seed: int) -> None:
     sim.kill(leader.name)
     sim.network.restore(between([away.name], [heir.name]))
     leader_of(sim, newer_than=leader.replica.core.term)
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     sim.network.heal()
-    until(sim, lambda: held.ended == LOST, "who had it hears that it is lost")
+    until(sim, lambda: held.ended == LOST, "the holder learns that it lost the lock")
     _nothing_is_left(sim, held, waits)
 
 
@@ -123,10 +123,10 @@ def a_renewal_comes_while_the_end_is_on_its_way(seed: int) -> None:
     held, waits = _holds(sim, away), _ask(sim, waiter)
     session = held.request.session
     _cut_off(sim, away)
-    until(sim, lambda: _ends_in_the_log(leader, session), "the leader ends its session")
+    until(sim, lambda: _ends_in_the_log(leader, session), "the leader proposes the session's expiry")
     sim.network.heal()
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
-    until(sim, lambda: held.ended == LOST, "who had it hears that it is lost")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
+    until(sim, lambda: held.ended == LOST, "the holder learns that it lost the lock")
     _nothing_is_left(sim, held, waits)
 
 
@@ -137,11 +137,11 @@ def a_holder_stands_still(seed: int) -> None:
     holder, waiter = others
     held, waits = _holds(sim, holder), _ask(sim, waiter)
     sim.pause(holder.name, 30.0)
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     assert not held.believes() and not held.ended, "the paused holder relies on the lock, or was notified"
-    until(sim, lambda: held.ended, "it hears that the lock is lost")
+    until(sim, lambda: held.ended, "the holder learns that it lost the lock")
     assert held.ended == LOST
-    until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "it has another session")
+    until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "the holder has a new session")
     _nothing_is_left(sim, held, waits)
 
 
@@ -152,11 +152,11 @@ def a_group_without_a_quorum_keeps_its_locks(seed: int) -> None:
     held = _holds(sim, others[0])
     token, process = held.request.token, others[0]
     sim.network.cut(between(sim.names, sim.names))
-    until(sim, lambda: process.replica.own.lease.state(process.local()) == SUSPENDED, "its session is suspended")
+    until(sim, lambda: process.replica.own.lease.state(process.local()) == SUSPENDED, "the session is suspended")
     assert not held.believes()
     let_pass(sim, 20.0)
     sim.network.heal()
-    until(sim, held.believes, "it has the lock again")
+    until(sim, held.believes, "the hold is valid again")
     assert held.request.token == token and not held.ended
     _nothing_is_left(sim, held)
 
@@ -172,10 +172,10 @@ def a_session_is_shorter_than_an_election(seed: int) -> None:
     sim.pause(leader.name, 30.0, busy=True)  # a stopped leader would be replaced too soon
     until(sim, lambda: holder.replica.own.lease.state(holder.local()) == SUSPENDED, "its session is suspended")
     assert not held.believes()
-    until(sim, held.believes, "it has the lock again")
+    until(sim, held.believes, "the hold is valid again")
     assert held.request.token == token and not waits.outcome
     _cut_off(sim, holder)
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     sim.network.heal()
     _nothing_is_left(sim, held, waits)
 
@@ -187,13 +187,13 @@ def a_lost_lock_is_reclaimed(seed: int) -> None:
     held, waits = _holds(sim, holder, delay=30 * 10**9), _ask(sim, waiter)
     token, session = held.request.token, held.request.session
     _cut_off(sim, holder)
-    until(sim, lambda: not sim.truth.machine.has_session(session), "its session is over")
+    until(sim, lambda: not sim.truth.machine.has_session(session), "the holder's session has ended")
     sim.network.heal()
-    until(sim, lambda: held.ended == LOST, "who had it hears that it is lost")
+    until(sim, lambda: held.ended == LOST, "the holder learns that it lost the lock")
     again = _holds(sim, holder, reclaim=True)
     assert again.request.token > token and not waits.outcome, f"{again}, {waits}; it was {token}"
     again.release()
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     _nothing_is_left(sim, waits)
 
 
@@ -213,10 +213,10 @@ def a_session_that_was_given_up_comes_back(seed: int) -> None:
     holder, other = others
     held = _holds(sim, holder)
     sim.network.cut(between(sim.names, sim.names))
-    until(sim, lambda: held.ended == LOST, "it has given up")
+    until(sim, lambda: held.ended == LOST, "the holder has given up")
     assert holder.replica.own.lease.ended == LAPSED
     sim.network.heal()
-    until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "its session is back")
+    until(sim, lambda: holder.replica.own.lease.state(holder.local()) == VALID, "the session is back")
     assert sim.truth.machine.has_session(held.request.session), "the session should have survived"
     _nothing_is_left(sim, held, _holds(sim, other))
 
@@ -235,14 +235,14 @@ def granted_while_the_lease_was_over(seed: int) -> None:
     let_pass(sim, 1.0)
     sim.network.cut([(waiter.name, name) for name in sim.names if name != waiter.name])
     own = waiter.replica.own
-    until(sim, lambda: own.lease.state(waiter.local()) == SUSPENDED, "its lease is over")
+    until(sim, lambda: own.lease.state(waiter.local()) == SUSPENDED, "the waiter's lease is invalid")
     held.release()
-    until(sim, lambda: own.lease.ended == LAPSED, "it gives its lease up")
+    until(sim, lambda: own.lease.ended == LAPSED, "the waiter gives up its lease")
     assert not waits.outcome and sim.truth.machine.has_session(own.lease.session)
     assert sim.transfer(leader, holder.name)
     leader_of(sim, newer_than=leader.replica.core.term)
     sim.network.heal()
-    until(sim, lambda: waits.outcome == GRANTED, "it is told")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter is notified of the grant")
     _nothing_is_left(sim, held, waits)
 
 
@@ -257,11 +257,11 @@ def a_member_that_gave_up_leaves(seed: int) -> None:
     _, (member, _) = _cast(sim)
     own, session = member.replica.own, member.replica.own.lease.session
     sim.network.cut(between(sim.names, sim.names))
-    until(sim, lambda: own.lease.ended == LAPSED, "it has given up")
+    until(sim, lambda: own.lease.ended == LAPSED, "the member gives up its lease")
     sim.network.heal()
-    until(sim, lambda: member.replica.core.leader is not None, "it follows a leader")
+    until(sim, lambda: member.replica.core.leader is not None, "the member follows a leader")
     member.leave(30.0)
-    until(sim, lambda: not sim.truth.machine.has_session(session), "its session is closed")
+    until(sim, lambda: not sim.truth.machine.has_session(session), "the session is closed")
     let_pass(sim, 1.0)
 
 
@@ -275,7 +275,7 @@ def a_member_that_leaves_holds_nothing(seed: int) -> None:
     held, waits = _holds(sim, holder), _ask(sim, waiter)
     sim.network.cut([(name, holder.name) for name in sim.names if name != holder.name])
     holder.leave(30.0)
-    until(sim, lambda: waits.outcome == GRANTED, "the next is granted the lock")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter gets the lock")
     sim.network.heal()
     _nothing_is_left(sim, held, waits)
 
@@ -294,13 +294,13 @@ def a_snapshot_skips_a_grant(seed: int) -> None:
     let_pass(sim, 1.0)
     _cut_off(sim, waiter)
     held.release()
-    until(sim, lambda: held.reply is not None, "it is released")
+    until(sim, lambda: held.reply is not None, "the lock is released")
     for _ in range(20):
         sim.write(leader, 3)
         let_pass(sim, 0.2)
     sim.network.heal()
-    until(sim, lambda: waiter.replica.counters.snapshots_installed, "it is taken past all that")
-    until(sim, lambda: waits.outcome == GRANTED, "it is told")
+    until(sim, lambda: waiter.replica.counters.snapshots_installed, "the waiter installs a snapshot")
+    until(sim, lambda: waits.outcome == GRANTED, "the waiter is notified of the grant")
     _nothing_is_left(sim, held, waits)
 
 
@@ -324,7 +324,7 @@ def given_up_while_the_answer_is_on_its_way(seed: int) -> None:
     sim = GroupSimulation(seed, _knobs(sync_time=0.05))
     _, (first, second) = _cast(sim)
     asked = _ask(sim, first)
-    until(sim, lambda: sim.truth.machine.locks.holders("l"), "it is granted")
+    until(sim, lambda: sim.truth.machine.locks.holders("l"), "the grant has committed")
     assert not asked.outcome and asked.give_up(), "the caller was already notified"
     held = _holds(sim, second)
     assert sim.truth.machine.has_session(asked.request.session)
@@ -344,7 +344,7 @@ def a_dead_process_opens_its_session_late(seed: int) -> None:
     leader.calls.append(lambda: leader.replica.outbox.add(late))
     leader.wake()
     index = sim.truth.committed
-    until(sim, lambda: sim.truth.committed > index, "it is committed")
+    until(sim, lambda: sim.truth.committed > index, "the late request has committed")
     let_pass(sim, 1.0)
     assert held.believes(), "the hold was lost"
     _nothing_is_left(sim, held)

@@ -84,7 +84,7 @@ def waits_for_its_first_commit(seed: int) -> None:
     let_pass(sim, 0.2)
     sim.stay_dead.add(leader.name)
     sim.kill(leader.name)
-    until(sim, lambda: any(other.replica.core.role == LEADER for other in sim.alive()), "another leads")
+    until(sim, lambda: any(other.replica.core.role == LEADER for other in sim.alive()), "another member leads")
     sim.network.cut(between(sim.names, sim.names))
     before = sim.timeline.count
     let_pass(sim, 2.5)
@@ -121,13 +121,13 @@ def a_session_lost_in_a_snapshot(seed: int) -> None:
     log = leader.replica.core.log
     before = log.last_index
     process.propose(commands.put, ("once", b"x"), replies.append)
-    until(sim, lambda: log.last_index > before, "the leader has it")
+    until(sim, lambda: log.last_index > before, "the leader has appended the write")
     sim.network.cut(between([process.name], [name for name in sim.names if name != process.name]))
     for _ in range(10):
         let_pass(sim, 1.0)
         sim.write(leader, 6)
     sim.network.heal()
-    until(sim, lambda: process.replica.machine.applied_index == sim.truth.committed, "it has caught up")
+    until(sim, lambda: process.replica.machine.applied_index == sim.truth.committed, "the member has caught up")
     let_pass(sim, 3.0)
     done = [change.revision for change in sim.truth.changes if change.key == "once"]
     assert len(done) == 1, f"done {len(done)} times, at {done}"
@@ -164,10 +164,10 @@ def refused_by_one_after_the_other(seed: int) -> None:
     core = sim.process(others[0]).replica.core
     for refusing in (leader.name, others[1]):
         sim.network.cut(between(others[:1], [leader.name, others[1]]))
-        until(sim, lambda: core.leader is None, "it hears nobody")
+        until(sim, lambda: core.leader is None, "the member has no leader")
         core.refused_by(core.now, refusing, sim.process(refusing).replica.identity.incarnation, "not known here")
         sim.network.heal()
-        until(sim, lambda: core.leader == leader.name, "it follows again")
+        until(sim, lambda: core.leader == leader.name, "the member follows the leader again")
     let_pass(sim, 1.0)
     assert not core.removed, core.removed
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-#: The hosts. OLD has all work when the fault begins, NEW waits for it, and WITNESS only votes.
+#: The hosts. OLD runs all work when the fault begins, NEW waits to take over, and WITNESS only votes.
 OLD = "old"
 NEW = "new"
 WITNESS = "witness"

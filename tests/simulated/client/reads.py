@@ -74,7 +74,7 @@ class Reader:
         caller.view = view = RemoteView(caller, caller.loop, caches)
         caller.loop.post(view.begin)
         self.config = coord.ConfigMap(caller)
-        #: The position in `ReadSimulation.states` of the oldest state that all of its reads so far allow.
+        #: The index in `ReadSimulation.states` of the oldest state that is consistent with this client's reads.
         self.position = 0
 
 
@@ -155,7 +155,7 @@ def read_under_faults(seed: int, seconds: float = 10.0) -> ReadSimulation:
     sim.keep_writing()
     while sim.timeline.now < seconds:
         sim.run(rng.uniform(0.0, 0.02))
-        # Its own thread runs before the loop's, so a reader also reads right after a pause of its process.
+        # The caller's thread may run before the loop's thread, so reads also happen right after a client's pause.
         reader = rng.choice(sim.readers)
         for _ in range(3):
             if rng.random() < 0.2:

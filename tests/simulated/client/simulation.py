@@ -43,7 +43,7 @@ OPTIONS = replace(
     history_revisions=60,
 )
 COUNTER, LOCK = "p/counter", "lock"
-#: The prefix of the places of inline connections.
+#: The prefix of the names that inline connections have on the simulated network.
 INLINE = "side-"
 
 
@@ -337,7 +337,7 @@ class SimClient:
 
     def _granted(self, request: LockRequest) -> None:
         assert request.outcome == GRANTED, request.error
-        assert not self.sim.tokens or request.token > max(self.sim.tokens), "a token that is not greater"
+        assert not self.sim.tokens or request.token > max(self.sim.tokens), "a token did not increase"
         self.sim.tokens.append(request.token)
         self.grants += 1
         self.later(partial(self._release, request), 0.3)
@@ -385,7 +385,7 @@ class SimClient:
 
 
 class _Watcher:
-    """Wants every change."""
+    """A watcher that requires every change, without conflation."""
 
     wanted = True
 

@@ -46,7 +46,7 @@ def test_a_read_waits_for_a_slow_connection(group, read):
 def test_a_read_sees_the_empty_copy_only_until_the_group_is_reached(group, monkeypatch):
     config = group["c"].config
     assert config.get("flag") is None
-    monkeypatch.setattr(follower, "follow_commit", lambda *arguments: None)  # it hears its leader, and applies nothing
+    monkeypatch.setattr(follower, "follow_commit", lambda *arguments: None)  # it gets heartbeats, but applies nothing
     group.heal()
     group.run(1)
     started_at = group.now
@@ -69,7 +69,7 @@ def test_a_client_of_an_empty_member_waits_too(caches, alone_for):
     sim.network.restore(between([reader.client.name], ["c"]))
     assert sim.run_until(lambda: reader.client.remote.connection.address, sim.timeline.now + 10)
     sim.run(alone_for)
-    # It hears its leader from now on, but its answers do not arrive, so it gets no data.
+    # From now on, c receives its leader's messages. Its responses do not arrive, so it gets no data.
     sim.network.restore([("a", "c"), ("b", "c")])
     sim.run(0.2)
     sim.timeline.after(2.0, sim.network.restore, between(["c"], NAMES))

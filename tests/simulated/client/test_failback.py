@@ -11,7 +11,7 @@ from coord._consensus.machine.values import decode_value
 from simulated.client.simulation import COUNTER, ClientSimulation, settled
 
 CLIENTS = 6
-#: Instead of `coord._client.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`, seconds.
+#: Seconds. These replace `coord._client.remote.member_selector.FAILBACK_MIN` and `FAILBACK_MAX`.
 SHORTEST, LONGEST = 2.0, 8.0
 
 
@@ -30,7 +30,7 @@ def test_members_that_are_killed_one_after_the_other_get_their_clients_back() ->
         client.remote.connection.selector.failback_delays = SHORTEST, LONGEST
     assert sim.run_until(lambda: clients_per_member(sim).total() == CLIENTS, 10.0)
     before = clients_per_member(sim)
-    assert len(before) == len(sim.names), f"{before}: this seed shows nothing"
+    assert len(before) == len(sim.names), f"{before}: this seed leaves a member without clients"
     for name in ("a", "b"):
         sim.kill(name)
         assert sim.run_until(
@@ -44,7 +44,7 @@ def test_members_that_are_killed_one_after_the_other_get_their_clients_back() ->
     for client in clients:
         client.remote.on_disconnected = partial(moves.append, client.name)
     sim.run_until(lambda: moves, sim.timeline.now + LONGEST)
-    assert not moves, "they go on moving"
+    assert not moves, "clients keep changing their member"
 
     for client in clients:
         client.wants = False
@@ -52,4 +52,6 @@ def test_members_that_are_killed_one_after_the_other_get_their_clients_back() ->
     record = sim.alive()[0].replica.machine.store.get(COUNTER)
     assert record is not None
     assert decode_value(record.value) == sum(client.added for client in clients) > 100
-    assert not any(client.unknown or client.losses for client in clients), "a move cost somebody a write or a lock"
+    assert not any(client.unknown or client.losses for client in clients), (
+        "a client lost a write or a lock when it changed its member"
+    )

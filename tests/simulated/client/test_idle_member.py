@@ -1,4 +1,4 @@
-"""A group's only member skips heartbeats while it is idle, and nothing happens later because of that."""
+"""A group's only member skips heartbeats while it is idle, without delaying anything else."""
 
 from unittest import mock
 

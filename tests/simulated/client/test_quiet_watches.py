@@ -58,8 +58,10 @@ def test_a_watch_continues_at_a_member_whose_history_has_moved_on(monkeypatch, l
 
 @without_collections()
 def lines_for_writes(unrelated: int) -> int:
-    """Count the lines that members and a client run for two writes, beside so many watchers of each kind. Each is
-    the cheapest of twenty, because a heartbeat may fall into any write."""
+    """Count the lines that the members and a client execute for two writes, with `unrelated` watchers of each kind.
+
+    Each write counts as the minimum of twenty samples, because a heartbeat may coincide with any sample.
+    """
     prefixes = [f"w/{number:04}/" for number in range(unrelated)]
     sim = ReadSimulation(0, [["cached/", *prefixes]], rough=False)
     sim.run(1)
@@ -110,4 +112,4 @@ def test_a_write_does_no_work_for_unrelated_watches(monkeypatch):
     slow = {"heartbeat": 0.15, "election_timeout": (1.5, 3.0), "session_ttl": 300.0, "history_revisions": 10_000}
     monkeypatch.setattr(simulation_module, "OPTIONS", replace(OPTIONS, **slow))
     few, many = lines_for_writes(2), lines_for_writes(300)
-    assert many < few + 2 * 300, "at least one line per write and watch"
+    assert many < few + 2 * 300, "each unrelated watch adds at least one executed line to a write"

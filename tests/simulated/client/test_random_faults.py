@@ -48,7 +48,7 @@ def run_with_faults(seed: int) -> ClientSimulation:
         client.wants = False
     clients = list(sim.clients.values())
     done = sim.run_until(lambda: all(map(settled, clients)), ROUGH_SECONDS + CALM_SECONDS)
-    assert done, f"seed {seed}: not all was answered within {CALM_SECONDS:g} s after the last fault"
+    assert done, f"seed {seed}: requests were still pending {CALM_SECONDS:g} s after the last fault"
     sim.run_until(lambda: all(is_up_to_date(sim, client) for client in clients), sim.timeline.now + CALM_SECONDS)
     return sim
 
@@ -64,7 +64,9 @@ def test_clients_stay_consistent_under_random_faults(seed: int) -> None:
     assert added > 20 and len(sim.tokens) > 3, f"{added} additions, {len(sim.tokens)} grants: too little progress"
     assert any(client.inline_answers for client in clients) and any(client.sent_again for client in clients)
     for client in clients:
-        assert left_behind(sim, client) == set(), f"{client.name} holds or waits, and does not know of it"
+        assert left_behind(sim, client) == set(), f"the group has lock requests that {client.name} has forgotten"
         assert client.watched[-1] == value, f"{client.name} was not notified of the last change"
         copied = client.mirror.copy.get(COUNTER)
-        assert copied is not None and record is not None and copied[:5] == record[:5], "its copy is not what is there"
+        assert copied is not None and record is not None and copied[:5] == record[:5], (
+            "the client's copy is out of date"
+        )

@@ -119,7 +119,7 @@ def absent_then_cached():
 
 
 def paused_client():
-    """The answers to its pings wait in its socket."""
+    """The client pauses while the responses to its pings wait in its socket."""
     sim, reader = steady()
     client, remote = reader.client, reader.client.remote
     sim.put("r")
@@ -132,7 +132,7 @@ def paused_client():
 
 
 def paused_member():
-    """The answer to its renewal waits in its socket."""
+    """The member pauses while the response to its renewal waits in its socket."""
     sim, reader = steady()
     attached = reader.client.remote.connection.member_name
     freshness = sim.processes[attached].replica.freshness

@@ -29,7 +29,7 @@ def test_a_deposed_leader_serves_no_stale_read() -> None:
         old = group.leader()
         old.config["a"] = 1
         group.partition([old])
-        assert old.config.get("a", linearizable=True) == 1  # nobody else can have been elected yet
+        assert old.config.get("a", linearizable=True) == 1  # no other member can have been elected yet
         new = group.wait_until(lambda: next((node for node in group.running if node is not old and _leads(node)), None))
         new.config["a"] = 2
         with pytest.raises(Unavailable):
@@ -37,7 +37,7 @@ def test_a_deposed_leader_serves_no_stale_read() -> None:
 
 
 def test_no_lease_reads_during_a_leadership_transfer() -> None:
-    """Whoever is handed it is elected at once, whatever was promised to the old leader."""
+    """The target of a transfer is elected immediately, even if the old leader's lease has not expired."""
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader, follower = group.leader(), group.followers()[0]
         leader.config["a"] = 1
@@ -50,7 +50,7 @@ def test_no_lease_reads_during_a_leadership_transfer() -> None:
 
 
 def test_no_lease_reads_while_followers_may_have_applied_more() -> None:
-    """A follower that is told of a commit answers whoever made it; from then on the leader's copy must have it too."""
+    """A follower acknowledges a write as soon as it learns of the commit, so the leader's reads must include it."""
     with Group(members=3, options=LEASES, virtual=True) as group:
         leader = group.leader()
         leader.config["a"] = 1
@@ -63,7 +63,7 @@ def test_no_lease_reads_while_followers_may_have_applied_more() -> None:
 
 
 def _reads_until_whenever(node: Node, condition: Callable[[Replica], bool]) -> list[float]:
-    """What it said whenever a frame was sent under that condition."""
+    """Return a list that records the member's `reads_until` whenever it sends a frame while `condition` is true."""
     replica = node._caller.running_loop().engine
     send, found = replica.send_frame, []
 

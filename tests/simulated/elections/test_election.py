@@ -25,7 +25,7 @@ def group() -> Iterator[Group]:
 
 
 def campaign(group: Group, *names: str, **options: Any) -> list[Election]:
-    """A candidate in each of these members, the first of them elected."""
+    """Start a candidate in each of these members, and wait until the first is elected."""
     elections = [group[name].election("job", **options) for name in names]
     for election in elections:
         election.volunteer()
@@ -135,7 +135,7 @@ def test_two_candidates_of_one_process_exclude_each_other(group: Group) -> None:
     assert not one.is_leader
 
 
-def test_one_candidate_serves_one_thread(group: Group) -> None:
+def test_a_candidate_cannot_be_entered_twice(group: Group) -> None:
     election = group["a"].election("job")
     with election.lead():
         with pytest.raises(coord.AlreadyHeld):
@@ -219,7 +219,7 @@ def test_run_returns_none_when_closed_or_resigned_while_it_waits(group: Group) -
         assert queue_length(group) == 0
 
 
-def test_run_raises_why_its_member_has_stopped(group: Group) -> None:
+def test_run_raises_if_its_member_is_killed(group: Group) -> None:
     campaign(group, "a")
     group.after(5.0, group.kill, "b")
     with pytest.raises(coord.ClosedError, match="killed"):
@@ -268,7 +268,7 @@ def test_a_higher_priority_is_elected_first_but_does_not_preempt(group: Group) -
     assert not b.is_leader
 
 
-# -- what befalls a leader
+# -- faults of the leader
 
 
 @pytest.mark.parametrize(
@@ -301,7 +301,7 @@ def test_a_partitioned_leader_stops_before_another_starts(group: Group) -> None:
     group.wait_until(lambda: two_lead() or b.is_leader, timeout=60)
     assert not a.is_leader
     assert leaderships == ["suspended"]
-    assert group["a"].election("job").leader() == a.leader(), "its own copy is old"
+    assert group["a"].election("job").leader() == a.leader(), "both handles must read the same stale replica"
     group.heal()
     group.run(15.0)
     assert b.is_leader
@@ -315,7 +315,7 @@ def test_a_paused_leader_detects_the_loss_from_its_clock(group: Group) -> None:
     group.wait_until(lambda: queue_length(group) == 1)
     group.pause("a")
     group.wait_until(lambda: b.is_leader, timeout=60)
-    assert not a.is_leader, "its thread stands still, but the clock does not"
+    assert not a.is_leader, "the lease must expire although the thread is paused"
     group.resume("a")
     group.run(15.0)
     assert b.is_leader
@@ -335,7 +335,7 @@ def test_a_leadership_whose_lease_ran_out_does_not_come_back_with_the_session(gr
     assert not election.is_leader
     group.heal()
     group.wait_until(lambda: election.is_leader)
-    assert group["a"].session.id == session, "nobody could end it without a quorum"
+    assert group["a"].session.id == session, "no member can expire a session without a quorum"
     group.run(1.0)
     (_, first), (_, also_first), (_, second) = seen
     assert [what for what, _ in seen] == ["elected", "suspended", "elected"]
@@ -376,7 +376,7 @@ def test_an_observation_reports_every_leader_and_every_vacancy(group: Group) -> 
         assert found.name == "a"
         group.wait_until(lambda: queue_length(group) == 1)
         group.lose_lock_now("a")
-        assert next(observation) is None, "the lock-delay lasts, and nobody leads"
+        assert next(observation) is None, "there must be no leader during the lock-delay"
         found = next(observation)
         assert found is not None
         assert found.name == "b"
@@ -427,7 +427,7 @@ def test_a_callback_observes_and_may_raise(group: Group) -> None:
     group.wait_until(lambda: queue_length(group, "b") == 1)
     other.close()
     group.wait_until(lambda: queue_length(group, "b") == 0)
-    assert len(seen) == 2, "who waits is no news"
+    assert len(seen) == 2, "a change of the queue must not call the observer"
     election.resign()
     group.wait_until(lambda: len(seen) == 3)
     assert [leader and leader.name for leader in seen] == [None, "a", None]
@@ -438,7 +438,7 @@ def test_a_callback_observes_and_may_raise(group: Group) -> None:
     assert len(seen) == 3
 
 
-def test_an_observation_ends_with_its_member_and_not_only_by_close(group: Group) -> None:
+def test_an_observation_raises_if_its_member_is_killed(group: Group) -> None:
     observation = group["b"].election("job").observe()
     assert next(observation) is None
     group.after(3.0, group.kill, "b")
@@ -458,7 +458,7 @@ def test_an_abandoned_observation_is_released(group: Group) -> None:
 
 
 def test_an_observation_learns_from_a_snapshot_too() -> None:
-    """A member that was cut off, and that gets none of the entries in between."""
+    """A partitioned member catches up from a snapshot, and never receives the entry of the election."""
     with Group(virtual=True, options=coord.Options(snapshot_entries=20)) as group:
         leader = group.leader()
         other, away = (name for name in group.names if name != leader.name)
@@ -477,7 +477,7 @@ def test_an_observation_learns_from_a_snapshot_too() -> None:
         found = next(observation)
         assert found is not None
         assert found.name == other
-        assert replica.core.log.base > 0, "it came by the log, so nothing was tried here"
+        assert replica.core.log.base > 0, "the member caught up from the log, not from a snapshot"
 
 
 # -- functions
@@ -517,7 +517,7 @@ def test_leader_only_accepts_any_candidate_of_the_process_and_can_raise(group: G
     group.run(2.0)
     with pytest.raises(coord.NotHeld):
         job()
-    assert election.leader() is None, "who resigned shall not be made to stand by calling a function"
+    assert election.leader() is None, "calling the function must not restart a resigned candidate"
 
 
 def test_leader_only_passes_the_leadership_to_a_function_that_asks_for_it(group: Group) -> None:

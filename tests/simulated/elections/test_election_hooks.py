@@ -66,7 +66,7 @@ def test_no_hook_is_called_for_a_leadership_that_ends_before_its_first_hook(grou
     election = group["a"].election("job")
     hooks = HookLog(election)
     for _ in range(5):
-        # The leadership is given to this thread first, and the hook's has not begun.
+        # This thread gets the leadership first, and releases it before the hooks' thread has started.
         assert election.run(lambda leadership: leadership.held())
     assert hooks.lines == []
     assert election.run(lambda leadership: group.run(0.1)) is None
@@ -75,7 +75,7 @@ def test_no_hook_is_called_for_a_leadership_that_ends_before_its_first_hook(grou
 
 @pytest.mark.parametrize("seed", seed_parameters(1, 3))
 def test_each_election_is_revoked_exactly_once_under_random_faults(seed: int) -> None:
-    """Sessions lost, leaders cut off, paused, killed and restarted, resigning: and never do two of them lead."""
+    """No two candidates lead at once, despite lost sessions, partitions, pauses, restarts and resignations."""
     rng = random.Random(seed)
     with Group(virtual=True, seed=seed) as group:
         candidates: list[tuple[Election, HookLog]] = []
@@ -102,7 +102,7 @@ def test_each_election_is_revoked_exactly_once_under_random_faults(seed: int) ->
         group.run(TTL)
         terms = [hooks.check() for _, hooks in candidates]
         assert sum(map(len, terms)) >= 10, terms
-        assert all(len(hooks.lines) % 2 == 0 for _, hooks in candidates), "a term without an end"
+        assert all(len(hooks.lines) % 2 == 0 for _, hooks in candidates), "an on_elected call has no on_revoked call"
 
 
 def inject_fault(
@@ -154,7 +154,7 @@ def test_a_candidate_whose_hook_raises_resigns_and_campaigns_again_later(
     group.wait_until(lambda: len(hooks.lines) == 2)
     assert hooks.check() == ["failed"]
     assert election.failures == 1
-    assert len(after) == 1, "the hooks behind it are not called"
+    assert len(after) == 1, "later hooks must not be called"
     other.volunteer()
     group.wait_until(lambda: other.is_leader, timeout=1.0, what="another one, at once: it was released, not lost")
     other.close()
@@ -184,11 +184,11 @@ def test_an_exception_in_on_revoked_blocks_nothing(group: Group, error: type[Bas
         assert not election.is_leader
 
 
-# -- work that goes on
+# -- work that outlasts its leadership
 
 
 def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) -> None:
-    """In virtual time, a hook that works for the whole term."""
+    """The hook runs for the whole term, and takes five more seconds to stop."""
     election = group["a"].election("job", lock_delay=0)
     hooks, stopped = HookLog(election), []
 
@@ -201,7 +201,7 @@ def test_no_term_begins_before_the_work_of_the_last_has_stopped(group: Group) ->
     election.volunteer()
     group.after(3.0, group.lose_lock_now, "a")
     group.run(3.5)
-    # The wait above let all that happen within the hook.
+    # The loss and the stop both happened while the hook was waiting.
     assert len(stopped) == 1
     assert hooks.lines[:1] == [("elected", stopped[0])]
     group.after(1.0, election.close)

@@ -138,7 +138,7 @@ def test_old_and_malformed_requests_are_ignored(race):
 
 
 @pytest.mark.parametrize("to", ["b", None])
-def test_a_dead_successor_is_no_success(race, to):
+def test_a_transfer_to_a_dead_successor_raises(race, to):
     race.kill("b")
     with pytest.raises(coord.CoordError, match="led by c, not by the chosen candidate b"):
         race.transfer("a", to, 60)

@@ -25,39 +25,39 @@ def followers(group: Group) -> list[coord.Node]:
     return [node for node in group.running if node is not leader]
 
 
-def test_the_first_calls_of_a_function_for_the_leader_run_it_in_one_process(group: Group) -> None:
-    """It ran in none: the first call only began to stand for election."""
+def test_the_first_calls_of_a_leader_only_function_run_it_in_exactly_one_process(group: Group) -> None:
+    """Regression test: the first call only started the campaign, so no process ran the function."""
     jobs = [node.leader_only("jobs")(lambda name=node.name: name) for node in group.running]
     first = [job() for job in jobs]
     assert len([name for name in first if name]) == 1
     assert [job() for job in jobs] == first
 
 
-def test_an_election_is_won_without_waiting_or_not_at_all(group: Group) -> None:
+def test_lead_with_a_zero_timeout_wins_or_fails_immediately(group: Group) -> None:
     a, b = (node.election("job", value=node.name) for node in followers(group))
     with a.lead(timeout=0) as leadership:
         assert leadership.held()
         started_at = group.now
         with pytest.raises(coord.LockTimeout), b.lead(timeout=0):
-            raise AssertionError("two lead")
+            raise AssertionError("two leaders")
         assert group.now < started_at + 1.0
     with b.lead(timeout=0):
         assert b.is_leader
 
 
-def test_a_with_statement_waits_as_long_as_its_lock_says(group: Group) -> None:
+def test_a_with_statement_uses_the_timeout_of_its_lock(group: Group) -> None:
     a, b = followers(group)
     with a.lock("x"):
         started_at = group.now
         with pytest.raises(coord.LockTimeout), b.lock("x", timeout=2.0):
-            raise AssertionError("two hold it")
+            raise AssertionError("two holders")
         assert started_at + 2.0 <= group.now < started_at + 3.0
     with b.lock("x", timeout=2.0) as hold:
         assert hold.held()
 
 
 def test_nonblocking_calls_do_not_wait_without_a_majority(group: Group) -> None:
-    """It took the whole `default_timeout`."""
+    """Regression test: the call used to wait for the whole `default_timeout`."""
     alone = followers(group)[0]
     group.partition([alone])
     group.run(10.0)
@@ -90,7 +90,7 @@ def test_without_a_majority_the_first_read_returns_the_local_copy(group: Group) 
     node, started_at = group.restart(back.name), group.now
     assert node.config["flag"] == "old"
     assert started_at + 1.0 <= group.now < started_at + 1.5
-    assert node.config["flag"] == "old" and group.now < started_at + 1.5, "only the first one waits"
+    assert node.config["flag"] == "old" and group.now < started_at + 1.5, "only the first read may wait"
     assert not node.wait_ready(1.0)
 
 
@@ -122,7 +122,7 @@ def test_reads_of_several_keys_are_as_fresh_as_reads_of_one(group: Group) -> Non
         b.config.items("k/", linearizable=True, timeout=1.0)
 
 
-def test_a_conflict_names_its_key_and_a_wrong_value_is_an_error_of_coord(group: Group) -> None:
+def test_a_conflict_names_its_key_and_an_unstorable_value_raises_a_coord_error(group: Group) -> None:
     a, b = followers(group)
     a.config.put("mine", 1, ephemeral=True)
     for write in (

@@ -24,7 +24,7 @@ from support.slow import slow
 pytestmark = pytest.mark.quick
 
 TTL = coord.Options().session_ttl
-#: The sizes of names are in bytes: two of them for each of these.
+#: The limit on names is in bytes, and each of these characters takes two.
 LONGEST = "ä" * (NAME_BYTES_MAX // 2)
 
 
@@ -64,7 +64,7 @@ def test_an_invalid_name_is_rejected(make: Callable[[coord.Node, Any], Any]) -> 
             make(node, name)
     with pytest.raises(TypeError, match="name"):
         make(node, 1)
-    # Works before the start, and asks nothing.
+    # Creating a handle works before the start, and sends no request.
     assert make(node, LONGEST).name == LONGEST
 
 
@@ -99,7 +99,7 @@ def test_a_name_is_not_treated_as_a_prefix_of_another(group: Group) -> None:
     assert list(Party(b, "x/y")) == ["b"]
     Barrier(a, "x/y").create()
     assert Barrier(b, "x").wait()
-    # Two are there in all, one in each: neither begins.
+    # Each barrier has one of the two participants, so neither opens.
     one = Participant(a, "x/y", 2)
     one.start_entering()
     assert not DoubleBarrier(b, "x", 2).enter(timeout=4)
@@ -138,7 +138,7 @@ def test_a_stopped_member_leaves_immediately_and_a_dead_one_when_its_session_exp
     group.restart(victim)
     group.kill(other)
     group.run(TTL / 2)
-    assert list(watcher) == [other.name], "for all one knows, it may be back"
+    assert list(watcher) == [other.name], "a dead member stays until its session expires"
     group.wait_until(lambda: not list(watcher), 2 * TTL, "the end of the one that died")
 
 
@@ -166,7 +166,7 @@ def test_a_partitioned_member_expires_and_rejoins(group: Group) -> None:
     assert view.members(linearizable=True) == {node.name: "v"}
     group.partition([node])
     group.wait_until(lambda: not len(view), 3 * TTL, "the end of its session")
-    assert len(party) == 1, "it cannot know"
+    assert len(party) == 1, "a partitioned member cannot see its own expiry"
     group.heal()
     group.wait_until(lambda: view.members() == {node.name: "v"}, 30, "its coming back")
 
@@ -194,7 +194,7 @@ def test_a_change_of_leader_does_not_change_the_party(group: Group) -> None:
     group.kill(group.leader())
     group.run(3 * TTL)
     assert Party(two, "p").members(linearizable=True, timeout=30) == expected
-    assert seen == [expected], "nobody left, and nobody came"
+    assert seen == [expected], "the failover changed the party"
 
 
 def test_a_member_that_left_does_not_rejoin(group: Group) -> None:
@@ -211,7 +211,7 @@ def test_a_member_that_left_does_not_rejoin(group: Group) -> None:
 
 
 def test_a_member_that_leaves_without_a_session_does_not_rejoin(group: Group) -> None:
-    """The moment at which joining again and leaving meet, whichever it is."""
+    """Races the automatic rejoin against `leave()`, at a range of offsets."""
     node, other = followers(group)
     for number in range(40):
         party, view = Party(node, f"p{number}"), Party(other, f"p{number}")
@@ -219,9 +219,9 @@ def test_a_member_that_leaves_without_a_session_does_not_rejoin(group: Group) ->
         group.after(0.0005 * number, group.lose_lock_now, node)
         group.run(0.005)
         party.leave()
-        assert not len(party), "leave() has returned, so it is out"
+        assert not len(party), "the member is still listed after leave() returned"
         group.run(1.0)
-        assert view.members(linearizable=True) == {}, f"came again, in try {number}"
+        assert view.members(linearizable=True) == {}, f"the member rejoined in attempt {number}"
 
 
 def test_a_stopped_member_does_not_rejoin(group: Group) -> None:
@@ -251,7 +251,7 @@ def test_a_process_that_starts_again_has_to_join_again(group: Group) -> None:
 
 
 def test_a_member_does_not_adopt_the_key_of_its_predecessor(group: Group) -> None:
-    """It goes in the moment in which the new session is opened, so to find it there is not to have joined."""
+    """The old key is deleted when the new session opens, so its presence does not mean that the member has joined."""
     node, _ = followers(group)
     Party(node, "p", "v").join()
     group.kill(node)
@@ -279,7 +279,7 @@ def test_a_rejected_rejoin_is_retried_until_it_succeeds(group: Group, caplog: py
     assert (party.members(), party.joined) == ({node.name: "squatter"}, True)
     logs.flush(5.0)
     tries = [record for record in caplog.records if "cannot be changed now" in record.getMessage()]
-    assert 2 <= len(tries) <= 13, "not once a second"
+    assert 2 <= len(tries) <= 13, "the rejoin must be retried about once a second"
     with pytest.raises(coord.Conflict):
         party.join()
     other.config.delete(key)
@@ -306,7 +306,7 @@ def test_handles_of_one_coordinator_are_one_member_until_the_last_leaves(group: 
     two.join()
     assert (one.members(), len(one)) == ({node.name: "two"}, 1), "the value of the one that joined last"
     three.leave()
-    assert one.members() == {node.name: "two"}, "it had not joined, so it takes nobody out"
+    assert one.members() == {node.name: "two"}, "leave() on a handle that has not joined must do nothing"
     two.leave()
     group.wait_until(lambda: one.members() == {node.name: "one"}, 5, "the value of the one that is left")
     one.join()
@@ -327,7 +327,7 @@ def test_a_join_that_timed_out_is_withdrawn(group: Group) -> None:
     view.watch(seen.append)
     group.heal()
     group.run(30.0)
-    assert view.members(linearizable=True) == {}, "joined after all"
+    assert view.members(linearizable=True) == {}, "the withdrawn join took effect"
     assert seen[-1] == {}
 
 
@@ -356,7 +356,7 @@ def test_a_join_overrides_a_pending_leave(group: Group) -> None:
     group.after(3.0, group.heal)
     started_at = group.now
     party.join(timeout=60)
-    assert group.now - started_at > 3.0, "it cannot have known that it is in"
+    assert group.now - started_at > 3.0, "join() returned before the partition healed"
     assert list(Party(other, "p").members(linearizable=True)) == [node.name]
 
 
@@ -383,7 +383,7 @@ def test_a_watch_reports_the_members_initially_and_after_each_change(group: Grou
     seen: list[dict[str, Any]] = []
     watch = view.watch(seen.append)
     group.run(0.1)
-    assert seen == [{}], "the first state, also when nobody is there"
+    assert seen == [{}], "the initial state must be reported even if it is empty"
     one, two = Party(node, "p", 1), Party(other, "p", 2)
     one.join()
     group.run(0.1)
@@ -403,7 +403,7 @@ def test_a_watch_reports_the_members_initially_and_after_each_change(group: Grou
 
 
 def test_changes_in_one_revision_are_reported_once(group: Group) -> None:
-    """All that a session held goes in one revision; that of two values is not to be told twice."""
+    """A session's keys are deleted in one revision. A revision that changes several keys must cause only one call."""
     leader = group.leader()
     config, seen = leader.config, list[Any]()
     for name in "xyz":
@@ -418,7 +418,7 @@ def test_changes_in_one_revision_are_reported_once(group: Group) -> None:
         t.delete("coord/party/p/z")
     group.run(0.1)
     assert seen[1:] == [{"x": 1}]
-    # 1 and True are equal to Python, and different values.
+    # 1 and True are equal in Python, but are different stored values.
     config.put("coord/party/p/x", True, ephemeral=True)
     group.run(0.1)
     assert [type(state["x"]) for state in seen[1:]] == [int, bool]
@@ -441,7 +441,7 @@ def test_a_callback_that_raises_is_called_again(group: Group, caplog: pytest.Log
 
 
 def test_a_callback_may_join_and_leave(group: Group) -> None:
-    """It runs on the thread for callbacks, which nothing here must depend on."""
+    """The callback blocks the callback thread, so `join()` and `leave()` must not depend on that thread."""
     node = group.leader()
     inner, seen = Party(node, "inner"), list[bool]()
 
@@ -461,7 +461,7 @@ def test_a_callback_may_join_and_leave(group: Group) -> None:
     assert seen == [False, True, False]
 
 
-def test_a_party_that_was_left_costs_nothing(group: Group) -> None:
+def test_leaving_a_party_closes_its_watch(group: Group) -> None:
     node = group.leader()
     watches = node._caller.running_loop().engine.watches
     before = len(watches)
@@ -475,33 +475,33 @@ def test_a_party_that_was_left_costs_nothing(group: Group) -> None:
 # Barrier.
 
 
-def test_a_barrier_holds_all_until_it_is_removed(group: Group) -> None:
+def test_a_barrier_blocks_until_it_is_removed(group: Group) -> None:
     node, other = followers(group)
     barrier = Barrier(node, "go")
-    assert barrier.wait(timeout=5), "there is none"
+    assert barrier.wait(timeout=5), "a barrier that does not exist must not block"
     assert barrier.create()
-    assert not barrier.create(), "it was up already"
+    assert not barrier.create(), "the barrier already existed"
     started_at = group.now
     assert not Barrier(other, "go").wait(timeout=2)
     assert group.now - started_at == pytest.approx(2, abs=0.01)
     group.after(3, lambda: barrier.remove())
     started_at = group.now
     assert Barrier(other, "go").wait(timeout=60)
-    assert group.now - started_at == pytest.approx(3.1, abs=0.11), "told, not asked for again and again"
+    assert group.now - started_at == pytest.approx(3.1, abs=0.11), "the waiter must be notified, not poll"
     assert not barrier.remove()
 
 
 def test_a_barrier_blocks_even_if_the_local_copy_is_stale(group: Group) -> None:
-    """What somebody was told by another way is older than the question, so the answer must know of it."""
+    """A caller may know of the barrier through another channel, so `wait()` must see every earlier write."""
     node, other = followers(group)
     assert other.config.get("x", linearizable=True) is None
     group.delay = 0.05
     for number in range(5):
         Barrier(node, f"go{number}").create()
-        assert not Barrier(other, f"go{number}").wait(timeout=1.0), "gone through before it had heard of the barrier"
+        assert not Barrier(other, f"go{number}").wait(timeout=1.0), "passed the barrier on a stale read"
 
 
-def test_a_barrier_outlives_its_maker_and_a_change_of_leader(group: Group) -> None:
+def test_a_barrier_survives_its_creator_and_a_change_of_leader(group: Group) -> None:
     leader = group.leader()
     Barrier(leader, "go").create()
     one, two = followers(group)
@@ -516,9 +516,9 @@ def test_a_barrier_that_cannot_be_read_blocks(group: Group) -> None:
     node, other = followers(group)
     group.partition([node])
     started_at = group.now
-    assert not Barrier(node, "go").wait(timeout=3), "without a quorum nobody can know"
+    assert not Barrier(node, "go").wait(timeout=3), "wait() must not succeed without a quorum"
     assert group.now - started_at == pytest.approx(3, abs=0.01)
-    # Cut off while it waits: told once it is connected again.
+    # A waiter that is partitioned during its wait is notified after it reconnects.
     Barrier(other, "go").create(timeout=20)
     group.heal()
     group.wait_converged()
@@ -527,7 +527,7 @@ def test_a_barrier_that_cannot_be_read_blocks(group: Group) -> None:
     group.after(2.0, lambda: Barrier(other, "go").remove(timeout=20))
     group.after(8.0, group.heal)
     assert Barrier(node, "go").wait(timeout=100)
-    assert group.now - started_at > 7.999, "it cannot have known"
+    assert group.now - started_at > 7.999, "wait() returned before the partition healed"
 
 
 def test_a_stop_interrupts_a_wait_at_a_barrier(group: Group) -> None:
@@ -543,7 +543,7 @@ def test_a_stop_interrupts_a_wait_at_a_barrier(group: Group) -> None:
 
 
 class Participant:
-    """A handle, and what `enter` and `leave` do without the waiting: one thread cannot wait at several places."""
+    """A handle with non-blocking forms of `enter` and `leave`, so that one thread can drive several participants."""
 
     def __init__(self, node: coord.Node, name: str = "d", count: int = 3) -> None:
         self.node = node
@@ -586,13 +586,13 @@ def test_participants_enter_and_leave_together_in_every_round(group: Group) -> N
         a.start_entering()
         b.start_entering()
         group.run(5.0)
-        assert (a.waits, b.waits) == (True, True), "one is missing"
+        assert (a.waits, b.waits) == (True, True), "one participant has not arrived yet"
         assert c.barrier.enter(timeout=10)
         group.wait_until(lambda: a.inside and b.inside, 1, "all to begin")
         b.start_leaving()
         c.start_leaving()
         group.run(5.0)
-        assert (b.ended, c.ended) == (False, False), "one is inside"
+        assert (b.ended, c.ended) == (False, False), "one participant is still inside"
         assert a.barrier.leave(timeout=10)
         group.wait_until(lambda: b.ended and c.ended, 1, "all to end")
     group.run(0.1)
@@ -604,11 +604,11 @@ def test_enter_and_leave_wait(group: Group) -> None:
     started_at = group.now
     group.after(4.0, b.start_entering)
     assert a.barrier.enter(timeout=-1)
-    assert group.now - started_at == pytest.approx(4.1, abs=0.11), "told, not asked for again and again"
+    assert group.now - started_at == pytest.approx(4.1, abs=0.11), "the waiter must be notified, not poll"
     group.wait_until(lambda: b.inside, 1)
-    assert not a.barrier.leave(timeout=1.0), "the other one is inside"
+    assert not a.barrier.leave(timeout=1.0), "the other participant is still inside"
     group.run(1.0)
-    assert (a.ended, b.inside) == (True, True), "it has left all the same"
+    assert (a.ended, b.inside) == (True, True), "a leave() that times out must still leave"
     group.after(4.0, a.start_entering)
     assert b.barrier.leave(timeout=1.0)
     group.run(5.0)
@@ -619,7 +619,7 @@ def test_a_participant_that_times_out_does_not_count(group: Group) -> None:
     a, b, c = (Participant(group[name]) for name in group.names)
     started_at = group.now
     assert not a.barrier.enter(timeout=2)
-    assert group.now - started_at == pytest.approx(2, abs=0.1), "nothing but one more answer after the timeout"
+    assert group.now - started_at == pytest.approx(2, abs=0.1), "only one round trip may follow the timeout"
     assert keys(group["a"]) == []
     b.start_entering()
     assert not c.barrier.enter(timeout=4), "two of three are there"
@@ -633,7 +633,7 @@ def test_misuse_raises(group: Group) -> None:
     assert a.enter()
     with pytest.raises(coord.AlreadyHeld, match="inside"):
         a.enter()
-    assert a.leave(), "still inside, after what was no use of it"
+    assert a.leave(), "the rejected enter() must leave the handle inside"
     with pytest.raises(coord.NotHeld):
         a.leave()
     two = Participant(group["a"], "two", 2)
@@ -644,8 +644,8 @@ def test_misuse_raises(group: Group) -> None:
     with pytest.raises(coord.ConfigurationError, match="count=2"):
         DoubleBarrier(group["b"], "two", 3).enter(timeout=3)
     group.run(1.0)
-    assert (two.waits, two.barrier._refusal) == (True, None), "who came first is right"
-    assert len(keys(group["a"], "coord/double-barrier/two")) == 1, "what was refused has left its seat"
+    assert (two.waits, two.barrier._refusal) == (True, None), "the first participant's count applies"
+    assert len(keys(group["a"], "coord/double-barrier/two")) == 1, "the rejected participant must delete its key"
 
 
 @pytest.mark.parametrize("value", [None, 1, "gate", [1], [[1, 2]], [["a"]], [["a", [1]]], {"a": 1}])
@@ -680,10 +680,10 @@ def test_a_participant_that_dies_inside_has_left(group: Group) -> None:
     group.kill(dead)
     one.start_leaving()
     started_at = group.now
-    assert two.barrier.leave(timeout=100), "nobody is waited for who is dead"
-    assert TTL / 2 < group.now - started_at < 2 * TTL, "but for that long it might have been alive"
+    assert two.barrier.leave(timeout=100), "leave() must not wait forever for a dead participant"
+    assert TTL / 2 < group.now - started_at < 2 * TTL, "leave() must wait until the dead session expires"
     group.wait_until(lambda: one.ended, 1)
-    # The next round, with another in its place.
+    # In the next round, a new participant replaces the dead one.
     three = Participant(group.restart(dead))
     all_enter(group, one, two, three)
     all_leave(group, one, two, three)
@@ -709,14 +709,16 @@ def test_a_participant_that_loses_its_session_inside_neither_waits_nor_blocks_ot
     group.lose_lock_now(node)
     group.run(3 * TTL)
     assert lost.inside
-    assert len(keys(other, "coord/double-barrier/d/")) == 2, "the gate and one seat: not one of somebody who is inside"
+    assert len(keys(other, "coord/double-barrier/d/")) == 2, (
+        "only the gate and one participant may have a key: a participant that is inside must not rejoin"
+    )
     assert well.barrier.leave(timeout=5)
     assert lost.barrier.leave(timeout=5)
     all_enter(group, lost, well)
 
 
 def test_the_next_round_begins_when_the_last_of_this_one_has_left(group: Group) -> None:
-    """ZooKeeper's recipe lets a late comer through: all it looks at is whether the gate is open."""
+    """ZooKeeper's recipe lets a late participant through, because it checks only whether the gate is open."""
     node, other = followers(group)
     first = [Participant(node, count=2), Participant(other, count=2)]
     second = [Participant(node, count=2), Participant(other, count=2)]
@@ -728,7 +730,7 @@ def test_the_next_round_begins_when_the_last_of_this_one_has_left(group: Group) 
     assert not first[0].barrier.leave(timeout=2)
     group.run(5.0)
     assert all(one.waits for one in second), "one of the first round is inside"
-    # The last one need not leave: it may die.
+    # The round also ends if its last participant loses its session instead of leaving.
     group.lose_lock_now(other)
     group.wait_until(lambda: all(one.inside for one in second), 20, "the next round to begin")
 
@@ -768,9 +770,9 @@ def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None
         victim.barrier.enter(timeout=3)
     limit = 3 + node.default_timeout
     assert group.now - started_at == pytest.approx(limit, abs=0.1)
-    assert well.inside, "the session of the one that was cut off stood"
+    assert well.inside, "the partitioned participant's session was still valid"
     assert not victim.inside
-    assert well.barrier.leave(timeout=60), "to others it has left, at the latest with its session"
+    assert well.barrier.leave(timeout=60), "the partitioned participant leaves when its session expires"
     group.heal()
     group.wait_until(lambda: victim.ended, 30, "its seat to be given up")
     group.wait_until(
@@ -781,7 +783,7 @@ def test_a_partitioned_participant_gets_an_unknown_outcome(group: Group) -> None
 
 
 def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Group) -> None:
-    """Either both are let through or neither: never does one begin who counts on somebody that has given up."""
+    """Both participants enter, or neither does. A participant never enters with a partner that has timed out."""
     node, other = followers(group)
     outcomes = set()
     for number in range(80):
@@ -789,17 +791,17 @@ def test_participants_agree_if_a_deadline_races_with_the_last_arrival(group: Gro
         group.after(0.04 + 0.0002 * number, two.start_entering)
         result = one.barrier.enter(timeout=0.05)
         group.run(1.0)
-        assert result == one.inside == two.inside, f"only one was let through, in try {number}"
+        assert result == one.inside == two.inside, f"only one participant entered in attempt {number}"
         assert two.inside or two.waits
         seats = [key for key in keys(other, f"coord/double-barrier/d{number}/") if not key.endswith("/gate")]
-        assert len(seats) == (2 if result else 1), f"who is inside has a seat, and nobody else: {seats}"
+        assert len(seats) == (2 if result else 1), f"the keys do not match the participants: {seats}"
         outcomes.add(result)
-    assert outcomes == {True, False}, "the moments tried were not the interesting ones"
+    assert outcomes == {True, False}, "the tested offsets did not produce every outcome"
 
 
 @pytest.mark.parametrize("fault", [*slow("partition"), "kill", "lose"])
 def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, fault: str) -> None:
-    """Whoever lives is let through with all that live of a round, or with none."""
+    """Either all surviving participants of a round enter, or none does."""
     outcomes = set()
     for number in range(12):
         leader, (victim, other) = group.leader(), followers(group)
@@ -816,9 +818,9 @@ def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, 
         else:
             group.lose_lock_now(victim)
             third.barrier._set_mode(victim._caller.running_loop(), "leaving", unless=("inside", "out"))
-        # A session that is not ended by the test has to run out.
+        # Unless the test ends the session, it must wait for the session to expire.
         group.run(2.0 if fault == "lose" else 2 * TTL)
-        assert (one.inside, one.waits) == (two.inside, two.waits), f"only one was let through, in try {number}"
+        assert (one.inside, one.waits) == (two.inside, two.waits), f"only one participant entered in attempt {number}"
         assert one.inside or one.waits
         outcomes.add(one.inside)
         group.heal()
@@ -827,7 +829,7 @@ def test_the_survivors_agree_if_a_participant_fails_at_any_moment(group: Group, 
         group.wait_converged()
         group.run(5.0)
     assert True in outcomes
-    assert fault == "lose" or False in outcomes, "the moments tried were not the interesting ones"
+    assert fault == "lose" or False in outcomes, "the tested offsets did not produce every outcome"
 
 
 def test_a_stop_interrupts_a_waiting_participant(group: Group) -> None:
@@ -854,7 +856,7 @@ def test_an_interrupted_call_leaves_nothing_behind(group: Group, monkeypatch: py
         Party(node, "p").join()
     monkeypatch.undo()
     group.run(1.0)
-    assert keys(other) == [], "nobody is there any more"
+    assert keys(other) == [], "an interrupted call left a key behind"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
@@ -907,7 +909,7 @@ def test_a_counter_has_64_bits_and_holds_whole_numbers_only(group: Group) -> Non
 
 
 def test_a_change_of_leader_counts_nothing_twice(group: Group) -> None:
-    """Whatever was sent again, and whatever answer was lost."""
+    """Each increment counts once, even if requests are retried and responses are lost."""
     alive, _ = followers(group)
     counter, sums = Counter(alive, "n"), list[int]()
     group.loss = 0.05
@@ -929,7 +931,7 @@ def test_a_lost_session_counts_nothing_twice(group: Group) -> None:
 
 
 def test_the_error_of_an_unanswered_add_shows_whether_it_may_have_counted(group: Group) -> None:
-    """Unavailable: it was not counted. OutcomeUnknown: once, or not at all."""
+    """After Unavailable, the increment did not count. After OutcomeUnknown, it counted at most once."""
     node, other = followers(group)
     counter, view = Counter(node, "n"), Counter(other, "n")
     counted, unknown, kinds = 0, 0, set()
@@ -949,10 +951,10 @@ def test_the_error_of_an_unanswered_add_shows_whether_it_may_have_counted(group:
         group.wait_until(lambda: node.cluster.leader() is not None, 30)
         group.run(15.0)
         assert counted <= view.get(timeout=30) <= counted + unknown
-    assert kinds == {"counted", "unknown", "not counted"}, "the moments tried were not the interesting ones"
+    assert kinds == {"counted", "unknown", "not counted"}, "the tested offsets did not produce every outcome"
 
 
-def test_a_handle_has_joined_though_another_leaves_just_then(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_join_succeeds_if_another_handle_leaves_concurrently(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     one, other = Party(group["a"], "p", 1), Party(group["a"], "p", 2)
     other.join()
     membership = other._membership()

@@ -42,7 +42,7 @@ parser.add_argument("--days", type=float, help="default: 400 for calendar, other
 parser.add_argument("--members", type=int, default=3, choices=(1, 3, 5), help="1 is about four times as fast as 3")
 parser.add_argument("--workers", choices=DEPLOYMENTS, default="clients", help="for the long runs; default: clients")
 options = parser.parse_args()
-gc.set_threshold(50_000)  # see conftest.py
+gc.set_threshold(50_000)  # see tests/simulated/conftest.py
 if options.run not in RUNS:
     logging.disable(logging.ERROR)
     end = time.monotonic() + options.seconds

@@ -30,7 +30,7 @@ def utc(text):
     return datetime.fromisoformat(f"{text}+00:00").timestamp()
 
 
-#: A whole number of every interval in the tests.
+#: A multiple of every interval in the tests.
 NOON = utc("2026-06-01 12:00")
 
 

@@ -102,7 +102,7 @@ def long_run(deploy, jobs, seconds, *, keys_max, members=3, check_memory=True, r
 class _LongRun:
     def __init__(self, site, jobs, keys_max):
         self._site, self._jobs, self._keys_max = site, jobs, keys_max
-        #: The seconds with workers, the runs, and the largest number of keys so far.
+        #: The seconds during which workers were up, the number of runs, and the largest number of keys so far.
         self.operated = self.runs = self.keys = 0
         #: The runs up to this time have been checked.
         self._checked = site.now

@@ -1,4 +1,4 @@
-"""Jobs that are due together take turns, because each may need a database connection. No run is lost to that."""
+"""Only a few jobs that are due together run at once, as each may need a database connection. No run is lost."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_jobs_that_are_due_together_take_turns(deploy, monkeypatch, members):
 
 
 @pytest.mark.parametrize(("grace", "latest"), [(None, 62), (10, 5)])
-def test_long_runs_cost_no_other_run(deploy, monkeypatch, grace, latest):
+def test_long_runs_do_not_make_other_jobs_miss_a_run(deploy, monkeypatch, grace, latest):
     with deploy(NOON - 5, members=1) as site:
         declare_crowd(site, monkeypatch, HOUR, grace=grace)
         site.declare(2, name="tick")

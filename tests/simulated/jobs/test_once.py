@@ -20,7 +20,7 @@ from support.slow import slow
 pytestmark = pytest.mark.quick
 
 TTL = coord.Options().session_ttl
-#: How long a lock stays closed after its holder was lost, with a session that has to run out before.
+#: Long enough for a lost holder's session to expire and for its lock-delay to pass.
 LOST = 3 * TTL
 
 
@@ -31,7 +31,7 @@ def group() -> Iterator[Group]:
 
 
 class Journal:
-    """What ran, and where."""
+    """Records each run with its member and period key."""
 
     def __init__(self) -> None:
         self.runs: list[tuple[str, str]] = []
@@ -74,7 +74,7 @@ def test_each_period_runs_once_and_an_old_one_can_be_backfilled(group: Group) ->
     assert [key for _, key in journal.runs] == ["monday", "tuesday", "sunday"]
 
 
-def test_while_it_runs_others_skip_it_or_wait(group: Group) -> None:
+def test_other_callers_skip_or_wait_while_a_job_runs(group: Group) -> None:
     seen = []
     other = group["b"].once("report", key="monday")(lambda: seen.append("twice"))
     patient = group["b"].once("report", key="monday", on_busy="wait", timeout=1.0)(lambda: seen.append("twice"))
@@ -176,7 +176,7 @@ def test_two_runs_in_one_process_have_their_own_state(group: Group) -> None:
     assert (state(node)["state"], state(node)["tries"]) == ("done", 2)
 
 
-def test_an_outage_at_the_end_is_waited_out(group: Group) -> None:
+def test_the_result_is_recorded_after_an_outage_at_the_end_of_a_run(group: Group) -> None:
     node = group.leader()
     others = [other for other in group.running if other is not node]
 
@@ -239,7 +239,7 @@ def test_a_record_that_another_session_owns_is_an_error(group: Group, monkeypatc
 
 
 def test_a_job_that_is_called_by_a_scheduler_needs_no_arguments(group: Group) -> None:
-    """APScheduler compares the signature with what it was told to give."""
+    """APScheduler checks the function's signature against the arguments that it is configured to pass."""
 
     @group["a"].once("report", key="monday")
     def report(place: str, key: str, hold: coord.Hold) -> str:
@@ -254,7 +254,7 @@ def test_a_job_that_is_called_by_a_scheduler_needs_no_arguments(group: Group) ->
     assert [list(inspect.signature(each).parameters) for each in (locked, leads)] == [["place"]] * 2
 
 
-def test_names_may_hold_slashes_and_keys_anything(group: Group) -> None:
+def test_names_may_contain_slashes_and_keys_any_character(group: Group) -> None:
     node, runs = group["a"], []
     for name, key in (("a", "b/c"), ("a/b", "c"), ("a", "b"), ("ä b", "50 %/ü")):
         assert node.once(name, key=key)(partial(runs.append, (name, key))).run().outcome == "ran"
@@ -300,6 +300,6 @@ def test_stop_waits_for_running_jobs_and_starts_no_new_ones(group: Group) -> Non
 
     with pytest.raises(coord.CoordError):
         report()
-    assert seen[0], "it is at work, so it keeps the lock"
+    assert seen[0], "a running job must keep its lock"
     with pytest.raises(coord.ClosedError):
         report()

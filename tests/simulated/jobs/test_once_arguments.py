@@ -110,7 +110,7 @@ def test_a_visible_coroutine_or_generator_is_rejected(node: coord.Node, fn: Any)
         node.once("report", key=fn)
 
 
-def test_a_function_gives_each_call_its_job(node: coord.Node) -> None:
+def test_a_callable_name_selects_the_job_of_each_call(node: coord.Node) -> None:
     @node.once(lambda tenant: f"bill/{tenant}", key="monday")
     def bill(tenant: str, hold: coord.Hold, amount: int = 1) -> Any:
         return hold.name, bill.run("b").outcome if tenant == "a" else None

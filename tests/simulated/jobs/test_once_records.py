@@ -175,7 +175,7 @@ def test_correcting_a_clock_that_was_a_period_ahead_does_not_repeat_the_current_
     assert outcomes == ["ran", "ran", *["done"] * 8]
 
 
-# -- caps
+# -- quotas
 
 
 @pytest.mark.parametrize("limit", [{"max_keys": 32}, {"max_state_bytes": 1 << 16, "max_value_bytes": 1000}])

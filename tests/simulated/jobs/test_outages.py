@@ -43,7 +43,7 @@ def test_scripted(name):
 
 
 @pytest.mark.parametrize("kind", ["sleeps", "fails"])
-def test_only_a_run_that_has_not_failed_is_said_to_count(kind, caplog):
+def test_the_log_says_that_a_return_counts_only_if_the_run_has_not_failed(kind, caplog):
     assert Outage(kind).run() == "resumed"
     assert ("A return counts as a success" in caplog.text) == (kind == "sleeps")
     assert "Retrying: " in caplog.text and "before retrying" not in caplog.text
@@ -113,7 +113,7 @@ def test_a_survivor_goes_before_a_waiting_call_that_has_seen_no_outage(site):
 
 
 @pytest.mark.parametrize("seconds", [3, 30])
-def test_only_a_function_that_still_runs_is_said_to_have_to_stop(site, seconds, caplog):
+def test_the_log_asks_a_function_to_stop_only_if_it_is_still_running(site, seconds, caplog):
     @site["b"].schedule("job", 3600, immediately=True)
     def job(hold):
         assert not hold.stopping.is_set()

@@ -1,4 +1,4 @@
-"""A schedule that cannot run logs that, floods neither the process's log nor the group's, and recovers."""
+"""A schedule that cannot run logs the reason, floods neither the process's log nor the Raft log, and recovers."""
 
 import pytest
 
@@ -74,7 +74,7 @@ def test_a_refused_key_is_logged_once_and_created_when_there_is_room(caplog):
         group.wait_until(lambda: node.config.keys("coord/schedule/job/"), 15)
 
 
-def test_a_call_by_hand_ends_the_alert_for_a_run_that_was_given_up(caplog):
+def test_a_manual_call_ends_the_alert_for_a_run_that_was_given_up(caplog):
     with Group(members=1, virtual=True) as group:
         node = group.leader()
         job = declare(group, node, lambda divisor=0: 1 / divisor, grace=2, retry=5)

@@ -1,4 +1,4 @@
-"""A run whose lease was ever invalid does not count if coord showed it a loss. Other runs do."""
+"""A run whose lease was ever invalid counts as done only if its code never observed a loss through coord's API."""
 
 from contextvars import copy_context
 from functools import partial
@@ -10,7 +10,7 @@ from coord.testing import Group
 from simulated.jobs.clients import ClientDeployment
 from simulated.jobs.deployment import NOON
 
-#: The seconds of an outage after which a run has its old hold, or needs a new one.
+#: Outage lengths in seconds: a run keeps its hold through the first, and needs a new hold after the second.
 RECOVERED = 18
 REPLACED = 60
 
@@ -170,7 +170,7 @@ def test_a_run_that_learns_of_a_loss_after_it_has_resumed_does_not_count(worker,
 
 
 @pytest.mark.parametrize("check", [lambda hold: not hold.held(), lambda hold: hold.stopping.is_set()])
-def test_the_own_hold_reports_from_any_thread(worker, check):
+def test_a_loss_of_the_jobs_own_hold_is_detected_on_any_thread(worker, check):
     def job(hold):
         ended = []
         worker.site.spawn("b", lambda: ended.append(worker.until(lambda: check(hold))))

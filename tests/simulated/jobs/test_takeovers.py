@@ -12,7 +12,7 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize("first", slow_after(1, range(0, 80, 8)))
-def test_kills_of_the_member_cost_no_run_and_repeat_only_that_of_a_dead_worker(first):
+def test_kills_of_the_member_lose_no_run_and_repeat_only_the_run_of_a_dead_worker(first):
     seen = sum((Takeovers(seed).run() for seed in range(first, first + 8)), Counter())
     assert seen.keys() == {"interrupted", "survived"}
 

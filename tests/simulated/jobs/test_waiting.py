@@ -26,7 +26,7 @@ from support.slow import slow, slow_after
 
 #: The latest start of a run that nothing delays, in seconds.
 PROMPT = 0.15
-#: Through these, a member and a client read the state.
+#: The classes through which a member and a client read the state.
 VIEWS = (LocalView, RemoteView)
 
 
@@ -158,7 +158,9 @@ def test_each_retry_prefers_the_next_worker(site):
     assert [run.worker for run in site.runs] == 2 * order
     assert all(5 <= later.began - earlier.began < 5.5 for earlier, later in pairwise(site.runs))
     site.run_until(NOON + 121)
-    assert [run.worker for run in site.runs] == (5 * order)[: len(site.runs)], "also at a new due time"
+    assert [run.worker for run in site.runs] == (5 * order)[: len(site.runs)], (
+        "the rotation must continue at a new due time"
+    )
     assert lateness(site.runs[-1]) < PROMPT
 
 

@@ -129,7 +129,7 @@ def test_a_failed_recall_is_logged(group, owner, caplog):
     until(lambda: "could not be recalled" in caplog.text)
 
 
-def test_a_released_hold_has_no_power_over_the_next_one(owner):
+def test_a_released_hold_cannot_affect_the_next_hold(owner):
     with owner.lock("l", cached=True) as old:
         pass
     with owner.lock("l", cached=True) as new:
@@ -148,7 +148,7 @@ def test_a_released_hold_has_no_power_over_the_next_one(owner):
     ],
     ids=["downgrade", "renew", "transaction"],
 )
-def test_a_hold_that_the_group_knows_more_about_is_released_for_real(group, owner, change):
+def test_a_downgraded_renewed_or_required_hold_is_not_cached(group, owner, change):
     with owner.lock("l", cached=True) as hold:
         change(owner, hold)
     assert not table(group).names()

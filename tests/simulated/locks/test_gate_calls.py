@@ -1,4 +1,4 @@
-"""Locks, elections, jobs and schedules while the gate of a new or recovered group is closed."""
+"""Locks, elections, jobs and schedules while a new or recovered group delays all grants (its gate is closed)."""
 
 from __future__ import annotations
 

@@ -25,13 +25,13 @@ def group() -> Iterator[Group]:
 
 
 def token_of(node: coord.Node, name: str = "lock") -> int:
-    """Of the one who holds it, as `node` sees it."""
+    """Return the token of the lock's holder, according to `node`."""
     (holder,) = node.lock(name).describe().holders
     return holder.token
 
 
 def test_acquire_has_one_absolute_deadline(group: Group) -> None:
-    """However often what it waits for seems near (kazoo's `acquire(timeout=1)` once took 3.4 s)."""
+    """Wake-ups must not extend the timeout (kazoo's `acquire(timeout=1)` once took 3.4 s)."""
     take(group["a"])
     for _ in range(3):
         started_at = group.now
@@ -93,7 +93,7 @@ def test_a_lock_survives_a_change_of_leader(group: Group) -> None:
     assert other.token > token
 
 
-def test_a_holder_that_dies_is_waited_out(group: Group) -> None:
+def test_the_lock_of_a_dead_holder_passes_on_after_the_ttl_and_the_lock_delay(group: Group) -> None:
     hold = take(group["a"])
     token = hold.token
     group.kill("a")
@@ -102,7 +102,9 @@ def test_a_holder_that_dies_is_waited_out(group: Group) -> None:
     started_at = group.now
     other = take(group["b"], timeout=60.0)
     waited = group.now - started_at
-    assert DEFAULTS.session_ttl * 2 - 1.5 < waited < DEFAULTS.session_ttl * 2 + 5, "the ttl, and the lock-delay"
+    assert DEFAULTS.session_ttl * 2 - 1.5 < waited < DEFAULTS.session_ttl * 2 + 5, (
+        "the wait must be the TTL plus the lock-delay"
+    )
     assert other.token > token
 
 
@@ -123,7 +125,9 @@ def test_the_lock_delay_does_not_apply_to_a_holder_that_reclaims(group: Group, r
     assert info.holders == ()
     assert 15.0 < info.delay <= 20.0
     assert "a holder was lost" in info.why
-    assert group["b"].lock("lock", reclaim=True).acquire(timeout=1.0) is None, "it is another's"
+    assert group["b"].lock("lock", reclaim=True).acquire(timeout=1.0) is None, (
+        "only the previous holder may reclaim the lock"
+    )
     started_at = group.now
     again = take(group["a"], reclaim=reclaim)
     assert again.token > token
@@ -137,7 +141,7 @@ def test_a_partitioned_holder_detects_the_loss_before_the_next_grant(group: Grou
 
     def poll() -> None:
         held, others = hold.held(), bool(leader.lock("lock", fenced=True).describe().holders[0].owner != cut.name)
-        assert not (held and others), "two hold it"
+        assert not (held and others), "two holders"
         changes.append((group.now, held))
         group.after(0.05, poll)
 
@@ -150,7 +154,7 @@ def test_a_partitioned_holder_detects_the_loss_before_the_next_grant(group: Grou
     assert ended < group.now
     with pytest.raises(coord.LockLost, match="did not acknowledge a renewal"):
         hold.token  # noqa: B018
-    assert not hold.lost.is_set(), "it cannot know yet"
+    assert not hold.lost.is_set(), "the partitioned holder cannot have learned of the loss yet"
     assert granted.token > hold._request.token
     group.heal()
     group.wait_until(hold.lost.is_set, what="the news")
@@ -200,12 +204,12 @@ def test_a_block_whose_lock_was_lost_raises(group: Group) -> None:
         lose(None)
     with pytest.raises(KeyError, match="the block's own"):
         lose(KeyError("the block's own"))
-    # The session it was lost with is over; there is another.
+    # The old session has ended, and the new session can take the lock.
     take(node, reclaim=True).release()
 
 
 def test_a_nested_block_whose_lock_was_lost(group: Group) -> None:
-    """Inside, the same handle holds again; at the end of the outer block that does not count."""
+    """The inner block acquires the lock again with the same handle, but the outer block still raises LockLost."""
     lock, reached = group["b"].lock("lock", reclaim=True), []
 
     def lose() -> None:
@@ -277,7 +281,7 @@ def test_a_waiter_that_loses_its_session_requests_the_lock_again(group: Group) -
     assert other.held()
 
 
-def test_a_member_that_learns_by_snapshot_that_it_was_granted() -> None:
+def test_a_waiter_learns_of_its_grant_from_a_snapshot() -> None:
     options = coord.Options(snapshot_entries=20)
     with Group(virtual=True, seed=5, options=options) as group:
         leader, (cut, other) = group.leader(), group.followers()
@@ -329,8 +333,8 @@ def test_an_unanswered_release_at_the_end_of_a_block_keeps_the_result(group: Gro
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_release_that_the_end_of_the_session_overtakes(late: bool) -> None:
-    """The work was done while the lock was held, or it may not have been."""
+def test_a_release_that_races_with_the_expiry_of_the_session(late: bool) -> None:
+    """The session expires before the release arrives. `release` raises only if the lease had expired at the call."""
     options = coord.Options(default_timeout=60.0)
     with Group(virtual=True, seed=3, options=options) as group:
         group.leader()
@@ -370,7 +374,7 @@ def test_a_sequencer_is_checked_anywhere(group: Group) -> None:
 
 
 def test_a_grant_that_arrived_during_a_pause_is_confirmed_first(group: Group) -> None:
-    """The session is over by the time the member goes on: it asks again, and is granted in the next."""
+    """The session expires during the pause, so the member requests the lock again and gets it in a new session."""
     leader, (paused, _) = group.leader(), group.followers()
     hold = take(leader, fenced=True)
 
@@ -389,7 +393,7 @@ def test_a_grant_that_arrived_during_a_pause_is_confirmed_first(group: Group) ->
 def pause_after_next_answer(
     monkeypatch: pytest.MonkeyPatch, group: Group, name: str, also: Callable[[], object] = lambda: None
 ) -> None:
-    """Right after this member's next caller was answered its clock jumps beyond its lease: a pause nobody noticed."""
+    """Make the member's clock jump past its lease right after its next response, as an undetected pause would."""
     wait = VirtualWaiter.wait
 
     def pause(waiter: VirtualWaiter, timeout: float) -> bool:
@@ -405,7 +409,7 @@ def pause_after_next_answer(
 
 
 def test_a_pause_right_after_the_grant_is_noticed(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The session is alive still, so the grant is good once that is known; and not given out before."""
+    """The session is still alive, so `acquire` returns the same grant, but only after the group has confirmed it."""
     node = group.followers()[0]
     take(node).release()
     granted: list[int] = []
@@ -413,8 +417,8 @@ def test_a_pause_right_after_the_grant_is_noticed(group: Group, monkeypatch: pyt
     started_at = group.now
     hold = take(node, timeout=100.0)
     assert hold.held()
-    assert group.now > started_at, "it has asked the group"
-    assert [hold.token] == granted, "it did not queue again"
+    assert group.now > started_at, "acquire returned without asking the group"
+    assert [hold.token] == granted, "acquire requested the lock a second time"
     hold.release()
     assert idle(node)
 

@@ -44,7 +44,7 @@ def test_opening_a_session_is_retried_if_the_queue_was_full(group: Group) -> Non
 
 
 def test_only_responses_from_the_leader_advance_cluster_time(group: Group) -> None:
-    """A time from nowhere would be stamped into entries by the next leader, and all others refuse those."""
+    """If this member led next, it would stamp a bogus time into its entries, which all other members would reject."""
     leader, victim = group.leader(), group.followers()[0]
     other = next(node for node in group.running if node not in (leader, victim))
     replica = replica_of(victim)
@@ -63,19 +63,22 @@ def test_only_responses_from_the_leader_advance_cluster_time(group: Group) -> No
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_cluster_time_never_runs_ahead_of_time(seed: int) -> None:
-    """Members know the time of an idle group as of their last keepalive. One that knows it better than the leader it
-    follows must forget that: its own term would begin with a jump, and end ttls and lock-delays early."""
+    """A member must discard a cluster time that is ahead of its new leader's.
+
+    In an idle group, each member learns the cluster time from its latest keepalive. If it kept a later time than the
+    leader that it follows, its own term would start with a jump, and end TTLs and lock-delays early.
+    """
     options = {
         name: coord.Options(session_ttl=300.0, priority=priority) for name, priority in {"a": 9, "b": 5, "c": 0}.items()
     }
     with Group(virtual=True, seed=seed, options=options) as group:
         settle(group)
         if group.leader() is not group["a"]:
-            # Where all stand at once, who is preferred is a matter of chance.
+            # If all members campaign simultaneously, priority does not determine the winner.
             group.leader().cluster.transfer_leadership("a")
         group.wait_until(lambda: group.leader() is group["a"], 60)
         group.run(12.0)
-        # So that c's keepalives come at another time than b's.
+        # Restart c, so that its keepalives are out of phase with b's.
         group.kill("c")
         group.run(5.0)
         group.restart("c")
@@ -93,7 +96,7 @@ def test_cluster_time_never_runs_ahead_of_time(seed: int) -> None:
         assert group.now - started_at >= 10.0
 
 
-def test_a_directory_from_another_machine_proves_nothing(tmp_path: Path) -> None:
+def test_a_directory_recognizes_only_the_boot_id_of_its_previous_start(tmp_path: Path) -> None:
     def opened(boot: bytes) -> bool:
         directory = open_directory(str(tmp_path / "a"), group="g", name="a", fingerprint=1, mint=lambda: 7)
         try:
@@ -106,8 +109,11 @@ def test_a_directory_from_another_machine_proves_nothing(tmp_path: Path) -> None
 
 
 def test_a_leadership_that_expired_briefly_stays_lost(group: Group) -> None:
-    """An acknowledgement that had waited through a pause brought the lease back before anybody saw that it had ended:
-    the work had stopped, and nobody was told."""
+    """A renewal response that was queued during a pause must not revive an expired leadership.
+
+    In the bug, the lease became valid again before its expiry was noticed, so the work had stopped, but no hook was
+    called.
+    """
     group.delay = 0.05
     victim = group.followers()[0]
     election = victim.election("e")
@@ -130,7 +136,7 @@ def test_a_leadership_that_expired_briefly_stays_lost(group: Group) -> None:
 
 @pytest.mark.parametrize(("members", "seed"), [(3, 3), (5, 3), (5, 4)])
 def test_stop_uses_its_time_to_end_the_session(members: int, seed: int) -> None:
-    """It gave that up the moment no leader was known, and others waited for a ttl and a delay."""
+    """The bug: `stop` gave up as soon as no leader was known, so others waited for the TTL and the lock-delay."""
     with Group(members=members, virtual=True, seed=seed) as group:
         settle(group)
         leader = group.leader()

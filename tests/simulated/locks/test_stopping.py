@@ -1,4 +1,4 @@
-"""When `hold.stopping` is set, and what follows from it."""
+"""The situations that set `hold.stopping`, and its effects on the holder."""
 
 import threading
 from contextlib import suppress

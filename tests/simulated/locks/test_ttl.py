@@ -23,7 +23,7 @@ from support.slow import seed_parameters
 
 pytestmark = pytest.mark.quick
 
-#: Sessions outlast every fault, so it is the ttl that ends a hold.
+#: Sessions outlast every fault, so only the TTL ends a hold.
 OPTIONS = coord.Options(session_ttl=60.0)
 TTLS = (0.5, 1.0, 3.0, 8.0)
 SEEDS = seed_parameters(2, 12)
@@ -48,7 +48,7 @@ def drifting(seed, options=OPTIONS):
 
 
 def faults(group, rng, started=lambda node: None):
-    """Yield three times during each of some faults."""
+    """Inject 12 random faults in sequence, and yield three times during each."""
     for _ in range(12):
         one, other = rng.sample(group.names, 2)
         group.delay, group.loss = rng.choice((0.001, 0.001, 0.05, 0.2)), rng.choice((0, 0, 0.2))
@@ -66,7 +66,7 @@ def faults(group, rng, started=lambda node: None):
 
 
 def overlaps(seed):
-    """For each grant, when the first member applies it: whether an earlier holder still counts on the lock."""
+    """Return, for each grant, whether an earlier hold was still valid when the first member applied the grant."""
     rng, holds, found, grant = random.Random(seed), [], {}, LockTable.grant
 
     def checked(*arguments):
@@ -79,7 +79,7 @@ def overlaps(seed):
         found[max(found)] |= leadership.held() and leadership.token < max(found)
 
     def campaign(node):
-        node.default_timeout = rng.choice((0.01, 2.0))  # the first lets renewals pile up
+        node.default_timeout = rng.choice((0.01, 2.0))  # the short timeout makes renewals pile up
         election = node.election("e", ttl=rng.choice(TTLS), lock_delay=0)
         election.on_elected(elected)
         election.volunteer()
@@ -97,7 +97,7 @@ def overlaps(seed):
 
 
 def early_ends(seed):
-    """For each key that expires: whether that was before its time."""
+    """Return, for each expired key, whether it expired too early."""
     rng, ends, found, take_due = random.Random(seed), {}, {}, ConfigStore.take_due
 
     def checked(*arguments):
@@ -204,7 +204,7 @@ def test_a_ttl_does_not_count_down_without_a_leader(group, outage):
     assert "k" not in config
 
 
-def test_a_linearizable_listing_is_never_old(group):
+def test_a_linearizable_listing_is_never_stale(group):
     old = group.leader()
     old.config["k"] = 1
     group.partition([old])
@@ -224,7 +224,7 @@ def test_renewals_keep_a_lock_across_leaders_and_the_next_gets_a_whole_ttl(group
         hold.renew()
     renewed = group.now
     assert other.lock("l", ttl=2).acquire(timeout=60).remaining() > 1.8
-    assert group.now - renewed == pytest.approx(5 + 5, abs=0.2), "the ttl, and as long a lock-delay"
+    assert group.now - renewed == pytest.approx(5 + 5, abs=0.2), "the wait must be the TTL plus an equal lock-delay"
 
 
 @pytest.mark.parametrize("first", [None, 1000])

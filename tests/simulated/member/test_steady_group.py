@@ -16,7 +16,7 @@ def engine(node):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_idle_member_wakes_for_little_but_heartbeats(seed):
+def test_an_idle_member_wakes_mostly_for_heartbeats(seed):
     with Group(members=3, virtual=True, seed=seed) as group:
         nodes = [group.leader(), *group.followers()]
         group.run(5)
@@ -25,7 +25,7 @@ def test_an_idle_member_wakes_for_little_but_heartbeats(seed):
         leader, *followers = (
             engine(node).counters.iterations - iterations for node, iterations in zip(nodes, before, strict=True)
         )
-        # A leader sends each heartbeat and hears two answers; each sixth brings a renewal of every session.
+        # For each heartbeat, the leader sends once and receives two responses. Every sixth also renews all sessions.
         assert leader <= 350
         assert max(followers) <= 125
         assert {node.session.state for node in nodes} == {"VALID"}
@@ -44,7 +44,7 @@ def test_a_read_is_answered_with_the_first_quorum(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_waiter_elsewhere_does_not_wait_for_the_next_append(seed):
+def test_a_waiter_on_a_follower_does_not_wait_for_the_next_append(seed):
     with Group(members=3, virtual=True, seed=seed) as group:
         leader, follower = group.leader(), group.followers()[0]
         hold, core = leader.lock("x").acquire(), engine(leader).core

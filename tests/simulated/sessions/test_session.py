@@ -29,7 +29,7 @@ def followers(group: Group) -> list[coord.Node]:
 
 
 def settled(group: Group) -> None:
-    """Every session is open and has been renewed once."""
+    """Wait until every session is open and has been renewed."""
     group.wait_until(lambda: all(group[name].session.state == VALID for name in group.names), what="sessions")
     group.run(2.0)
 
@@ -51,7 +51,7 @@ def test_a_session_that_is_renewed_stays_valid_and_writes_nothing_to_the_log(gro
     after = {name: (group[name].session.id, group[name].status().last_index) for name in group.names}
     assert after == before
     for name in group.names:
-        # Renewed every second, and counted from the sending.
+        # The lease is renewed every second, and counts from when the renewal was sent.
         assert 8.4 < group[name].session.remaining() <= OPTIONS.lease
 
 
@@ -68,7 +68,7 @@ def test_a_partitioned_session_goes_through_all_states_and_is_reopened(group: Gr
     assert 8.4 <= group.now - started_at <= OPTIONS.lease + 0.1
     assert victim.session.remaining() == 0.0
     group.run(10.0)
-    assert victim.session.state == SUSPENDED, "nobody can say yet that it is over"
+    assert victim.session.state == SUSPENDED, "the partitioned member cannot know of the expiry yet"
     group.heal()
     group.wait_until(lambda: victim.session.id != id and victim.session.state == VALID, 30)
     group.run(0.1)
@@ -104,15 +104,15 @@ def test_a_session_stays_expired_after_the_grace_period(group: Group) -> None:
     assert (group["a"].session.state, hold.held(), hold.lost.is_set()) == (EXPIRED, False, True)
     group.heal()
     group.wait_until(lambda: group["a"].session.state == VALID, 60)
-    assert (hold.held(), hold.lost.is_set()) == (False, True), "lost is lost"
+    assert (hold.held(), hold.lost.is_set()) == (False, True), "a lost hold must stay lost"
     assert seen[:3] == [JEOPARDY, SUSPENDED, EXPIRED]
-    # What was given up is given back: nothing is left behind in the group.
+    # The member has also released the lost hold in the group, so another member can acquire the lock.
     again = group["b"].lock("x").acquire(timeout=30)
     assert again is not None
     assert again.token > hold._request.token
 
 
-def test_a_write_that_waits_outlives_the_grace(group: Group) -> None:
+def test_a_pending_write_outlasts_the_grace_period(group: Group) -> None:
     settled(group)
     leader = group.leader()
     group.partition(*group.names)
@@ -121,7 +121,7 @@ def test_a_write_that_waits_outlives_the_grace(group: Group) -> None:
     assert group["b"].config.get("k", linearizable=True) == "late"
 
 
-def test_a_change_of_leader_costs_no_jeopardy(group: Group) -> None:
+def test_a_change_of_leader_puts_no_session_in_jeopardy(group: Group) -> None:
     settled(group)
     seen = {name: states_of(group[name]) for name in group.names}
     leader = group.leader()
@@ -143,12 +143,12 @@ def test_a_paused_member_is_in_jeopardy_until_its_next_renewal(group: Group, cap
     group.wait_until(lambda: victim.session.state == VALID and len(seen) >= 2, 20)
     assert seen == [JEOPARDY, VALID]
     logs.flush(5.0)
-    assert "JEOPARDY: this process was paused" in caplog.text, "the group is not to blame"
+    assert "JEOPARDY: this process was paused" in caplog.text, "the log must name the pause as the cause"
 
 
 @pytest.mark.parametrize("has_key", [False, True])
 @pytest.mark.parametrize("seconds", [4.0, 30.0])
-def test_a_pause_is_logged_only_if_it_costs_something(
+def test_a_pause_is_logged_only_if_the_session_loses_a_key(
     group: Group, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, seconds: float, has_key: bool
 ) -> None:
     logs.flush(60)
@@ -169,7 +169,7 @@ def test_a_pause_is_logged_only_if_it_costs_something(
 
 
 def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:
-    """SIGSTOP: what was believed before is judged by the clock, before anything else has run."""
+    """As after a SIGSTOP, the clock alone invalidates the hold, before the member's thread runs again."""
     settled(group)
     victim = followers(group)[0]
     hold = victim.lock("x").acquire()
@@ -184,11 +184,11 @@ def test_a_session_ends_immediately_after_a_long_pause(group: Group) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What ends it.
+# Events that end a session.
 
 
 def test_the_leaders_own_session_follows_the_same_rule(group: Group) -> None:
-    """It may lead no longer and not know it, so it never renews its own session by itself."""
+    """A leader may have been deposed without knowing it, so it cannot renew its own session without a quorum."""
     settled(group)
     leader = group.leader()
     hold = leader.lock("x").acquire()
@@ -213,11 +213,11 @@ def test_closing_ends_the_session_immediately(group: Group) -> None:
     assert (hold.held(), hold.lost.is_set()) == (False, True)
     assert other.lock("x").acquire(timeout=5) is not None
     assert "here" not in other.config
-    assert group.now - started_at < 2.0, "a clean end needs no delay"
+    assert group.now - started_at < 2.0, "a clean stop must skip the lock-delay"
 
 
 def test_a_restarted_process_takes_over_immediately(group: Group) -> None:
-    """Its data directory is locked, so its predecessor is certainly dead: no ttl, and no delay, is waited for."""
+    """The lock on the data directory proves that the previous process is dead, so no TTL or lock-delay applies."""
     settled(group)
     victim, other = followers(group)
     hold = victim.lock("x").acquire()
@@ -231,22 +231,24 @@ def test_a_restarted_process_takes_over_immediately(group: Group) -> None:
     assert next_hold is not None
     assert next_hold.token > token
     assert group.now - started_at < 8.0
-    assert "here" not in again.config or again.config.get("here", linearizable=True) is None, "deleted, never adopted"
+    assert "here" not in again.config or again.config.get("here", linearizable=True) is None, (
+        "the old ephemeral key must be deleted, not adopted"
+    )
 
 
-def test_every_member_has_one_session_however_many_ask_first(group: Group) -> None:
-    """Hazelcast's client made two, when two threads asked at the same time."""
+def test_every_member_has_exactly_one_session(group: Group) -> None:
+    """Hazelcast's client opened two sessions if two threads requested one at the same time."""
     settled(group)
     sessions = group.leader()._caller.running_loop().engine.machine.sessions
     assert sorted(session.owner for session in sessions.values()) == list(group.names)
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The host's own life.
+# The application's heartbeat.
 
 
 def test_an_application_that_has_called_beat_must_continue(group: Group) -> None:
-    """etcd's lease is kept alive by a background thread long after the code that needed it hangs (etcd #17470)."""
+    """In etcd, a background thread renews a lease long after the code that needs it has hung (etcd #17470)."""
     settled(group)
     victim, other = followers(group)
     hold = victim.lock("x").acquire()
@@ -260,7 +262,7 @@ def test_an_application_that_has_called_beat_must_continue(group: Group) -> None
     next_hold = other.lock("x").acquire(timeout=60)
     assert next_hold is not None
     assert not hold.held()
-    # It was renewed for 5 s more, expired a ttl later, and then there was the lock-delay of a ttl.
+    # The session was renewed for 5 more seconds, and expired one TTL later. The lock-delay took another TTL.
     assert 24.0 <= group.now - started_at <= 28.0
 
 
@@ -283,7 +285,7 @@ def test_an_invalid_beat_is_rejected(group: Group, within: Any) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Watching it.
+# Callbacks.
 
 
 def test_a_callback_that_raises_is_called_again(group: Group, caplog: pytest.LogCaptureFixture) -> None:
@@ -304,12 +306,12 @@ def test_a_callback_that_raises_is_called_again(group: Group, caplog: pytest.Log
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Ended from outside.
+# Sessions that an operator ends.
 
 
 @pytest.mark.parametrize("lock_delay", [None, 0.0])
 def test_a_session_that_is_ended_from_outside_runs_out_first(group: Group, lock_delay: float | None) -> None:
-    """Its owner lives, and hears that it lost the lock before anybody else is granted it, whoever leads by then."""
+    """The live owner learns of the loss before the lock is granted again, whichever member leads by then."""
     settled(group)
     hung, heir = followers(group)
     held = hung.lock("l", lock_delay=lock_delay).acquire()
@@ -327,4 +329,4 @@ def test_a_session_that_is_ended_from_outside_runs_out_first(group: Group, lock_
     assert group.now - started_at > (2 if lock_delay is None else 1) * ttl - 1.0
     group.wait_until(lambda: hung.session.state == VALID, 30)
     group.run(2 * ttl)
-    assert hung.session.id != id and hung.session.state == VALID, "only that one was to end"
+    assert hung.session.id != id and hung.session.state == VALID, "only the old session may end"

@@ -13,7 +13,7 @@ from coord.testing import QUICK, Group
 
 @pytest.fixture
 def make(virtual: bool) -> Iterator[Callable[..., Group]]:
-    """Makes started groups; they end with the test."""
+    """A factory for started groups, which are closed after the test."""
     made: list[Group] = []
 
     def start(*arguments: Any, **settings: Any) -> Group:
@@ -58,7 +58,9 @@ class GroupCases:
     @pytest.mark.parametrize(
         ("arguments", "names"), [({"members": 1}, "a"), ({"members": 5}, "abcde"), ({"names": "xyz"}, "")]
     )
-    def test_other_members(self, make: Callable[..., Group], arguments: dict[str, Any], names: str) -> None:
+    def test_the_members_can_be_given_by_number_or_by_name(
+        self, make: Callable[..., Group], arguments: dict[str, Any], names: str
+    ) -> None:
         given = {key: tuple(value) if key == "names" else value for key, value in arguments.items()}
         group = make(**given)
         assert group.names == tuple(names or "xyz")
@@ -78,7 +80,7 @@ class GroupCases:
         assert new.name != old.name
         if virtual:
             # In real time a busy machine may take any time.
-            assert group.now - began < QUICK.election_timeout[0], "the others had no proof that it is gone"
+            assert group.now - began < QUICK.election_timeout[0], "the others waited for the election timeout"
         with pytest.raises(coord.ClosedError, match="was killed by the test"):
             old.config["k"]
         new.config["k"] = 2
@@ -89,7 +91,7 @@ class GroupCases:
 
     def test_data_survives_a_restart_of_all_members(self, group: Group) -> None:
         group["b"].config["k"] = "kept"
-        # 0 until the group has pinned it.
+        # The incarnation is 0 until the group has recorded it.
         incarnation = group.wait_until(lambda: group["a"].cluster.members()[0].incarnation)
         for name in group.names:
             group.kill(name)
@@ -103,7 +105,9 @@ class GroupCases:
         worker, *others = group.followers()
         worker.config.put("workers/1", True, ephemeral=True)
         group.kill(worker)
-        assert group.leader().config.get("workers/1", linearizable=True), "a killed process cannot have said goodbye"
+        assert group.leader().config.get("workers/1", linearizable=True), (
+            "a killed process cannot have closed its session"
+        )
         group.wait_until(lambda: "workers/1" in others[0].config)
         began = group.now
         group.wait_until(lambda: "workers/1" not in others[0].config)
@@ -128,23 +132,25 @@ class GroupCases:
         new = group.leader()
         assert new.name != old.name
         new.config["k"] = "written"
-        assert old.config.get("k") is None, "it is cut off"
+        assert old.config.get("k") is None, "the partitioned member must not see the write"
         with pytest.raises(coord.Unavailable):
             old.config.get("k", linearizable=True, timeout=0.2)
         group.heal()
         group.wait_converged()
         assert old.config["k"] == "written"
 
-    def test_sides_with_names_nodes_and_the_rest(self, make: Callable[..., Group]) -> None:
+    def test_partition_accepts_names_and_nodes_and_groups_the_remaining_members(
+        self, make: Callable[..., Group]
+    ) -> None:
         group = make(members=5)
         group.leader()
         group.partition("a", [group["b"]])
-        assert group.leader().name in "cde", "two alone, three together"
+        assert group.leader().name in "cde", "a and b are isolated, so the other three must elect the leader"
         group.partition(["a", "b", "c"])
-        assert group.leader().name in "abc", "d and e are the rest, and too few"
+        assert group.leader().name in "abc", "d and e form the other side, which is a minority"
 
     def test_a_cut_in_one_direction(self, group: Group) -> None:
-        """A leader that is not heard is replaced, though it hears everybody."""
+        """A leader whose messages are dropped is replaced, although it still receives the others' messages."""
         old = group.leader()
         for other in group.followers():
             group.cut(old, other)
@@ -159,7 +165,7 @@ class GroupCases:
         new = group.leader()
         assert new.name != old.name
         new.config["k"] = 2
-        assert old.config["k"] == 1, "local reads go on, and it stands still"
+        assert old.config["k"] == 1, "a paused member must serve reads from its stale replica"
         with pytest.raises(coord.CoordError):
             old.config.put("k", 3, timeout=0.05)
         group.resume(old)
@@ -189,7 +195,7 @@ class GroupCases:
         group.lose_lock_now(worker)
         assert "workers/1" not in worker.config, "the next session can be ended as well"
 
-    def test_a_session_lost_behind_a_cut_is_known_to_all_but_its_holder(self, group: Group) -> None:
+    def test_a_session_lost_during_a_partition_ends_everywhere_except_at_its_owner(self, group: Group) -> None:
         worker = group.followers()[0]
         worker.config.put("workers/1", True, ephemeral=True)
         group.partition([worker])
@@ -221,7 +227,7 @@ class GroupCases:
             group["a"].config.put("k", 10, timeout=0.1)
 
     def test_many_writes_and_snapshots(self, make: Callable[..., Group]) -> None:
-        """The disk serves the member's thread and the one that takes snapshots; a member that was away gets one."""
+        """The member's thread and the snapshot thread share the disk. A member that was down receives a snapshot."""
         group = make(options=coord.Options(heartbeat=0.05, election_timeout=(0.3, 0.6), snapshot_entries=20))
         late = group.followers()[0]
         group.kill(late)

@@ -1,4 +1,4 @@
-"""`coord.testing.Group`: fault injection in real and virtual time, and the errors for misuse."""
+"""`coord.testing.Group`: fault injection in virtual time, and the errors for misuse."""
 
 from __future__ import annotations
 

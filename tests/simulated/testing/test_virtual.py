@@ -24,7 +24,7 @@ def group() -> Iterator[Group]:
         yield group
 
 
-def test_its_members_have_the_real_defaults(group: Group) -> None:
+def test_the_members_use_the_default_options(group: Group) -> None:
     assert group["a"].options == DEFAULTS
 
 
@@ -113,7 +113,7 @@ def test_futures(group: Group) -> None:
     futures = [follower.config.put_async("k", number) for number in range(2000)]
     revisions = [future.result() for future in futures]
     assert revisions == sorted(revisions)
-    assert concurrent.futures.wait(futures).not_done == set(), "all are done, so nothing has to wait"
+    assert concurrent.futures.wait(futures).not_done == set(), "wait() must work if all futures are done"
     assert follower.config["k"] == 1999
     deleted = follower.config.delete_async("k")
     assert deleted.exception() is None
@@ -189,7 +189,7 @@ def test_watches_with_and_without_a_timeout(group: Group, monkeypatch: pytest.Mo
 
 
 def test_conflicting_updates(group: Group) -> None:
-    """One is in the middle of its function when the other writes."""
+    """Another member writes the key while the update's function runs."""
     calls = []
 
     def slow(value: int) -> int:
@@ -217,7 +217,7 @@ def test_handing_over_and_stopping(group: Group) -> None:
     started_at = group.now
     follower.stop()
     assert group.leader() is not follower
-    assert group.now - started_at < DEFAULTS.election_timeout[0], "it did not hand over"
+    assert group.now - started_at < DEFAULTS.election_timeout[0], "the stopped leader did not transfer its leadership"
     with pytest.raises(coord.ClosedError, match="has been stopped"):
         follower.config["k"]
     group.restart(follower).config["k"] = 1
@@ -233,7 +233,7 @@ def test_a_stop_without_a_majority_returns(group: Group) -> None:
 
 def test_an_old_node_does_not_affect_the_restarted_member(group: Group) -> None:
     old = group.leader()
-    # As a disk that failed would have it.
+    # Fail the member as a disk error would.
     old._caller.running_loop().engine.fail(coord.StorageError("made up"))
     group.run(1)
     with pytest.raises(coord.StorageError, match="made up"):

@@ -47,7 +47,7 @@ if options.record and not options.mutants:
     parser.error("--record requires --mutants")
 seeds = range(options.first, options.first + options.seeds)
 logging.disable()
-gc.set_threshold(50_000)  # see conftest.py
+gc.set_threshold(50_000)  # see tests/simulated/conftest.py
 if options.mutants:
     missed = [name for name in MUTANTS if not report_mutant(name, seeds, options.record)]
     sys.exit(bool(missed))

@@ -35,7 +35,7 @@ def lose():
 
 
 def begin(node, markable, step="", act=lose):
-    """A transaction with one row in a new database, and `act` at that step."""
+    """Return a transaction with one row in a new database, and the database. `act` is called at `step`."""
     database, tx = Database("db", "1", markable), node.transaction()
     connection = database.connect()
     tx.enlist(HookedParticipant(connection, lambda now: now == step and act()), name="db")
@@ -224,7 +224,7 @@ def test_the_timeout_of_resolve_does_not_count_the_database(group, markable, slo
     mine = []
 
     def connect():
-        if not mine:  # the thread of recovery gets no connection
+        if not mine:  # the recovery thread gets no connection
             lose()
         mine.clear()
         if slow == "connect":

@@ -30,7 +30,7 @@ def commits(seed):
             offer(group.restart(name))
 
     def inject(kind, name, other):
-        with suppress(RuntimeError, ValueError):  # it is dead already
+        with suppress(RuntimeError, ValueError):  # the member is already dead
             (lambda: group.kill(name), lambda: group.partition([name]), lambda: group.cut(name, other))[kind]()
 
     with Group(virtual=True, seed=seed, loss=rng.choice((0.0, 0.05))) as group:

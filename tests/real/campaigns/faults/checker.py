@@ -18,7 +18,7 @@ from real.campaigns.faults.record import CONFLICT, OK, REFUSED, WRITES, Call, Re
 
 @dataclass(slots=True, frozen=True)
 class Alone:
-    """For so long this member could reach no majority."""
+    """A period in which a member could not reach a majority."""
 
     member: str
     began: float
@@ -27,25 +27,25 @@ class Alone:
 
 @dataclass(slots=True)
 class Log:
-    """All changes known: by revision, and for each key in order."""
+    """All known changes, indexed by revision and by key."""
 
     changes: dict[int, dict[str, Any]] = field(default_factory=dict)
     revisions: dict[str, list[int]] = field(default_factory=dict)
-    #: Who told of each revision.
+    #: The clients and watches that reported each revision.
     told_by: dict[int, set[str]] = field(default_factory=lambda: defaultdict(set))
 
     def value(self, key: str, revision: int) -> Any:
         return self.changes.get(revision, {}).get(key)
 
     def at(self, key: str, revision: int) -> int:
-        """The newest change of `key` at or before `revision`; 0: none."""
+        """Return the revision of the latest change of `key` at or before `revision`, or 0."""
         revisions = self.revisions.get(key, [])
         position = bisect_right(revisions, revision)
         return revisions[position - 1] if position else 0
 
 
 def check_all(recorded: Recorded) -> dict[str, int]:
-    """Every check of a history alone; how much each looked at."""
+    """Run the checks that need only the history. Returns the number of items that each check covered."""
     log = build_log(recorded)
     return {
         "changes": len(log.changes),
@@ -60,7 +60,7 @@ def check_all(recorded: Recorded) -> dict[str, int]:
 
 
 def build_log(recorded: Recorded) -> Log:
-    """The log. No two may disagree about a revision."""
+    """Build the log from watch events and acknowledged writes, which must agree on each revision."""
     log = Log()
 
     def add(who: str, revision: int, key: str, value: Any) -> None:
@@ -74,7 +74,7 @@ def build_log(recorded: Recorded) -> Log:
                 add(watched.name, event.revision, event.key, event.value)
     for call in recorded.acknowledged():
         for key, value in call.writes.items():
-            # Deleting what is not there changes nothing, so nobody is told.
+            # Deleting a missing key changes nothing, so there is no event.
             if value is not None or key in log.changes.get(call.revision, {}):
                 add(call.client, call.revision, key, value)
     revisions: dict[str, list[int]] = defaultdict(list)
@@ -86,7 +86,7 @@ def build_log(recorded: Recorded) -> Log:
 
 
 def check_writes(recorded: Recorded, log: Log) -> int:
-    """What changed was written by somebody, all of it or nothing, once, and by nobody who was told otherwise."""
+    """Check that each change comes from a recorded write that was not rejected, and was applied atomically, once."""
     writers: dict[Any, Call] = {}
     for attempt in recorded.calls:
         for value in attempt.writes.values():
@@ -115,7 +115,7 @@ def check_writes(recorded: Recorded, log: Log) -> int:
 
 
 def _check_condition(call: Call, revision: int, log: Log) -> None:
-    """A write with a condition happened only where that held."""
+    """Check that a conditional write was applied only if its condition was true."""
     required = call.asked.get("requires", {})
     if call.op == "cas":
         required = {call.asked["key"]: call.asked["expected"]}
@@ -128,12 +128,12 @@ def _check_condition(call: Call, revision: int, log: Log) -> None:
 
 
 def _shown(log: Log, key: str, revision: int) -> int:
-    """The revision a reader is told: none for what was deleted."""
+    """Return the revision that a reader sees, which is 0 for a deleted key."""
     return revision if log.value(key, revision) is not None else 0
 
 
 def check_order(recorded: Recorded, log: Log) -> int:
-    """A write that returned before another began comes first."""
+    """Check that a write that returned before another write started has the lower revision."""
     newest, checked = 0, 0
     returned = recorded.acknowledged()
     position = 0
@@ -147,7 +147,7 @@ def check_order(recorded: Recorded, log: Log) -> int:
 
 
 class _Floors:
-    """For each key, what a read that begins at some time must at least find: revisions by time, both rising."""
+    """The lowest revision that a read of each key may return, depending on when the read starts."""
 
     def __init__(self, recorded: Recorded) -> None:
         known: dict[str, list[tuple[float, int]]] = defaultdict(list)
@@ -171,7 +171,11 @@ class _Floors:
 
 
 def check_linearizable_reads(recorded: Recorded, log: Log) -> int:
-    """A linearizable read finds whatever was acknowledged, or read so, before it began; and nothing not yet written."""
+    """Check that linearizable reads are neither stale nor premature.
+
+    A read must include everything that was acknowledged or read linearizably before it started, and must not return a
+    value whose write had not started yet.
+    """
     floors, checked = _Floors(recorded), 0
     begun = _begun(recorded)
     for call in recorded.of("read"):
@@ -189,7 +193,10 @@ def _begun(recorded: Recorded) -> dict[Any, float]:
 
 
 def _check_found(call: Call, log: Log, key: str, revision: int, value: Any, floor: int) -> None:
-    """`value` at `revision` is in the log, and not older than `floor`. Absent: deleted since, or never there."""
+    """Check that the result of a read is in the log, and is not older than `floor`.
+
+    A key may be absent only if it did not exist at `floor`, or was deleted later.
+    """
     if revision:
         assert log.value(key, revision) == value, f"{call.client} found {key} {value!r} at {revision}, which never was"
         assert revision >= floor, f"{call.client} found {key} at {revision} after {floor} was acknowledged"
@@ -202,7 +209,7 @@ def _check_found(call: Call, log: Log, key: str, revision: int, value: Any, floo
 
 
 def check_conflicts(recorded: Recorded, log: Log) -> int:
-    """Whoever was refused over a conflict was told of one: something else than it asked for, and not out of date."""
+    """Check that each conflict reports an entry that differs from the expected one, and is not stale."""
     floors, checked = _Floors(recorded), 0
     for call in recorded.calls:
         if call.outcome != CONFLICT:
@@ -218,7 +225,7 @@ def check_conflicts(recorded: Recorded, log: Log) -> int:
 
 
 def check_local_reads(recorded: Recorded, log: Log) -> int:
-    """In one process the copy never goes back, and shows what the process wrote."""
+    """Check that the plain reads of a process are monotonic, and include its own writes."""
     checked = 0
     by_process: dict[tuple[str, str], list[Call]] = defaultdict(list)
     for call in recorded.calls:
@@ -255,7 +262,7 @@ def check_ages(recorded: Recorded, log: Log) -> int:
 
 
 def check_watches(recorded: Recorded, log: Log) -> int:
-    """Each watch tells changes in order, without a gap."""
+    """Check that each watch delivers changes in order, without gaps."""
     known = sorted(log.changes)
     for watched in recorded.watches:
         _check_watch(watched, log, known)
@@ -267,10 +274,10 @@ def _check_watch(watched: Watched, log: Log, known: list[int]) -> None:
     last, replaced = 0, _replaced(watched)
     for event in watched.events:
         assert event.revision >= last, f"{watched.name} told {event.revision} after {last}"
-        assert event.key not in told[event.revision], f"{watched.name} told {event.key} at {event.revision} twice"
+        assert event.key not in told[event.revision], f"{watched.name} delivered {event.key} at {event.revision} twice"
         told[event.revision].add(event.key)
         last = event.revision
-    # The end of the last revision told may have been cut off with the process.
+    # The process may have been killed before it recorded all events of the last revision.
     for revision in known[bisect_left(known, watched.since) : bisect_left(known, last)]:
         missing = log.changes[revision].keys() - told.get(revision, set())
         if any(after < revision <= up_to for after, up_to in replaced):
@@ -279,7 +286,7 @@ def _check_watch(watched: Watched, log: Log, known: list[int]) -> None:
 
 
 def _replaced(watched: Watched) -> list[tuple[int, int]]:
-    """The revisions a snapshot stood for: above the first, up to the second."""
+    """Return the ranges of revisions that a snapshot replaced, as (exclusive start, inclusive end)."""
     found: list[tuple[int, int]] = []
     last, resyncing = watched.since - 1, False
     for event in watched.events:
@@ -292,7 +299,7 @@ def _replaced(watched: Watched) -> list[tuple[int, int]]:
 
 
 def check_gaps(recorded: Recorded) -> None:
-    """No watch that wants every change misses some to a snapshot, and goes on without being told."""
+    """Check that no watch of every change silently skips changes because a snapshot was installed."""
     log = build_log(recorded)
     for watched in recorded.watches:
         told = {(event.key, event.revision) for event in watched.events}
@@ -307,7 +314,7 @@ def check_gaps(recorded: Recorded) -> None:
 
 
 def check_alone(recorded: Recorded, alone: Iterable[Alone]) -> int:
-    """Without a majority nothing that is asked is written. How much was asked."""
+    """Check that a member without a majority decides no write. Returns the number of writes that were attempted."""
     asked = 0
     for one in alone:
         for call in recorded.of(*WRITES):
@@ -330,8 +337,11 @@ def check_leaders(recorded: Recorded) -> int:
 
 
 def check_end(recorded: Recorded, everything: Iterable[dict[str, list[Any]]]) -> int:
-    """`everything`: key to value and revision, of each member at the end. All the same, as the log says, and every
-    acknowledged write is there or was written over by a later one."""
+    """Check that all members end with the same data, which matches the log.
+
+    `everything` has each member's final mapping from key to value and revision. Every acknowledged write must be
+    present, unless a later write replaced it.
+    """
     found = list(everything)
     assert found, "nobody is left to ask"
     assert all(one == found[0] for one in found), "the members do not hold the same"

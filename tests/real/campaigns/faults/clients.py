@@ -17,19 +17,19 @@ from coord._platform.clock import clock
 from real.campaigns.faults.record import CONFLICT, REFUSED, UNKNOWN, Recorder
 
 PREFIX = "k/"
-#: Keys in use at a time, and for how long.
+#: The number of keys in use at a time, and the seconds until they change.
 KEYS = 6
 KEY_SECONDS = 1.5
-#: Seconds a call may take: short enough that a fault shows, long enough that not every call fails.
+#: The range of call timeouts: short enough that faults cause timeouts, but long enough that some calls succeed.
 TIMEOUTS = (0.4, 2.5)
-#: After a refusal, so that a member that is cut off does not spin.
+#: Seconds to wait after a rejection, so that the clients of a partitioned member do not spin.
 PAUSE_AFTER_REFUSAL = 0.02
 ROLE_SECONDS = 0.02
 _ROLE = re.compile(r"(\S+) in term (\d+), leader (\S+):")
 
 
 class Clients:
-    """The clients of one member. `stop` ends them; each ends by itself once the member has."""
+    """The client threads of one member. They run until `stop` is called."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Clients:
         self._pace = pace
         self._padding = "." * value_bytes
         self._ending = threading.Event()
-        #: The newest revision that the watch has told.
+        #: The latest revision that the watch has delivered.
         self.told = 0
         self._note_resyncs()
         self._threads = [self._thread(self._write, f"writer {number}") for number in range(writers)]
@@ -61,19 +61,19 @@ class Clients:
             thread.start()
 
     def stop(self, timeout: float) -> None:
-        """End the clients; those that watch go on, to see what comes late."""
+        """Stop the readers and writers. The watch continues, to record late events."""
         self._ending.set()
         for thread in self._threads:
             thread.join(timeout)
             assert not thread.is_alive(), f"a call of {thread.name} hangs"
 
     def write_once(self, timeout: float) -> int:
-        """One thing more, for whoever asks; its revision, or 0 if it was not acknowledged."""
+        """Make one extra write. Returns its revision, or 0 if it was not acknowledged."""
         value = f"{self._seed} {clock():.6f} once"
         return self._call("asked", "put", key=f"{PREFIX}once", value=value, timeout=timeout)
 
     def mark(self) -> int:
-        """Write one thing more, after all there was; its revision."""
+        """Retry a final write until it is acknowledged, and return its revision."""
         while not (revision := self.write_once(TIMEOUTS[1])):
             pass
         return revision
@@ -86,7 +86,7 @@ class Clients:
                 try:
                     target(name, rng)
                 except (coord.StorageError, coord.ClosedError, coord.IdentityError):
-                    # It has no effect any more. Perhaps somebody repairs it; a client of a user would try again too.
+                    # The member has stopped. The scenario may repair it, so retry as an application would.
                     self._ending.wait(0.25)
 
         return threading.Thread(target=run, name=name, daemon=True)
@@ -97,7 +97,7 @@ class Clients:
     # -- Writing
 
     def _write(self, client: str, rng: random.Random) -> None:
-        """One write after the other, of all kinds."""
+        """Write in a loop, choosing randomly among all kinds of writes."""
         number = 0
         while not self._ending.wait(rng.uniform(0, 2 * self._pace)):
             number += 1
@@ -120,7 +120,7 @@ class Clients:
                 self._call(client, "delete", key=key, timeout=timeout)
 
     def _call(self, client: str, op: str, **asked: Any) -> int:
-        """The revision; 0 if it was not acknowledged."""
+        """Make and record a write. Returns its revision, or 0 if it was not acknowledged."""
         number = self._recorder.begin(client, op, **asked)
         try:
             revision = getattr(self, f"_do_{op}")(**asked)
@@ -139,7 +139,7 @@ class Clients:
         except coord.OutcomeUnknown:
             self._recorder.end(number, UNKNOWN)
         except coord.CoordError:
-            # The member ended while this was under way.
+            # The member stopped while the write was in flight.
             self._recorder.end(number, UNKNOWN)
             raise
         else:
@@ -162,7 +162,7 @@ class Clients:
         return change.commit()
 
     def _do_delete(self, key: str, timeout: float) -> int:
-        # As a transaction, which tells its revision.
+        # Use a transaction, because it returns the revision.
         change = self._node.config.transaction(timeout=timeout)
         change.delete(key)
         return change.commit()
@@ -170,7 +170,7 @@ class Clients:
     # -- Reading
 
     def _read(self, client: str, rng: random.Random) -> None:
-        """Linearizable reads."""
+        """Make linearizable reads in a loop."""
         while not self._ending.wait(rng.uniform(0, self._pace)):
             key = self._key(rng)
             number = self._recorder.begin(client, "read", key=key)
@@ -186,7 +186,7 @@ class Clients:
                 self._answer(number, entry)
 
     def _look(self, client: str, rng: random.Random) -> None:
-        """Local reads, of one client."""
+        """Make plain reads of the local replica in a loop."""
         while not self._ending.wait(rng.uniform(0, 2 * self._pace)):
             self._local(client, self._key(rng))
 
@@ -207,8 +207,11 @@ class Clients:
     # -- Watching
 
     def _note_resyncs(self) -> None:
-        """Record which changes watches are told of only because a snapshot replaced the state. What was between is
-        lost, and the revision of a delete is; users are not told which these are, and the judge has to know."""
+        """Record which watch events come from installing a snapshot.
+
+        Such events omit intermediate changes and the true revision of a delete. The public API does not mark them, but
+        the checker must recognize them.
+        """
         watches = self._node._caller.running_loop().engine.watches
         publish = watches.publish
 
@@ -221,7 +224,7 @@ class Clients:
         vars(watches)["publish"] = note
 
     def _watch(self, name: str, since: int) -> None:
-        """Record every change from revision `since` on, as far back as it is kept, until the member ends."""
+        """Record every change from revision `since` that is still available, until the member stops."""
         number = 0
         while True:
             try:
@@ -232,16 +235,16 @@ class Clients:
                     self._recorder.event(f"{name} {number}", event.kind, event.key, event.value, event.revision)
                     self.told = event.revision
             except coord.Compacted as error:
-                # Too slow, or a snapshot has replaced what was to be told: from there on, then.
+                # The watch fell behind, or a snapshot replaced its events. Resume after the gap.
                 since = error.revision + 1
             except coord.Unavailable:
                 continue
             except coord.CoordError:
-                # The member has ended: what came before counts all the same.
+                # The member has stopped. The events recorded so far are still checked.
                 return
 
     def _tell_roles(self) -> None:
-        """Each change of role the member has noted, with the time at which it was."""
+        """Record each of the member's role changes, with its time."""
         told: Any = None
         pause = threading.Event()
         while not pause.wait(ROLE_SECONDS):

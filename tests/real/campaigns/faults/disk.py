@@ -20,8 +20,8 @@ from pathlib import Path
 
 from coord._consensus.storage.files import OsFiles
 
-#: What a disk may do. "full": no more bytes. "torn": half of a write happens, then it fails. "rotten": a sync fails.
-#: "slow": a sync takes longer. "hanging": a sync does not return until the disk does something else again.
+#: "well": healthy. "full": writes fail with ENOSPC. "torn": a write fails halfway. "rotten": a sync fails. "slow": a
+#: sync takes longer. "hanging": a sync blocks until the mode changes.
 MODES = ("well", "full", "torn", "rotten", "slow", "hanging")
 
 
@@ -34,7 +34,7 @@ class FaultyDisk(OsFiles):
         self._mode = "well"
         self._seconds = 0.0
         self._changed = threading.Condition()
-        #: Handles on which a sync has failed, and how often one of them was synced again: that must never be.
+        #: The handles on which a sync has failed, and the number of later syncs on them, which must stay 0.
         self._failed: set[int] = set()
         self.syncs_after_failure = 0
         self.faults = 0
@@ -92,15 +92,17 @@ class FaultyDisk(OsFiles):
 
 @dataclass(slots=True)
 class _Unsynced:
-    """What was written to one file since its last sync: offsets and lengths, in order."""
+    """The offsets and lengths of the writes to one file since its last sync, in order."""
 
     writes: list[tuple[int, int]] = field(default_factory=list)
 
 
 def cut_power(directory: Path, journal: Path, rng: random.Random) -> int:
-    """Take back what no sync had covered when the process was killed; return how many bytes. Of what one file lost a
-    random beginning stays, as if the disk had been about to write it. The log's files are made of zeros, so what never
-    reached the disk reads as zeros."""
+    """Discard the data that was unsynced when the process was killed, and return the number of bytes lost.
+
+    A random prefix of each file's unsynced writes survives, as if the disk had been writing them. Log files are
+    preallocated with zeros, so lost data reads as zeros.
+    """
     files: dict[int, _Unsynced] = {}
     for text in journal.read_bytes().split(b"\n")[:-1]:
         what, inode, *numbers = json.loads(text)
@@ -125,7 +127,7 @@ def cut_power(directory: Path, journal: Path, rng: random.Random) -> int:
 
 
 def flip_byte(path: Path, offset: int) -> None:
-    """One byte of the file is not what it was."""
+    """Corrupt the byte at `offset`."""
     with path.open("r+b") as file:
         file.seek(offset)
         byte = file.read(1)
@@ -134,13 +136,15 @@ def flip_byte(path: Path, offset: int) -> None:
 
 
 def written_bytes(path: Path) -> int:
-    """Where the last byte that is not zero stands: how far a preallocated log file is in use."""
+    """Return how much of a preallocated log file is in use: its length without trailing zeros."""
     return len(path.read_bytes().rstrip(b"\0"))
 
 
 class SmallDisk:
-    """A small file system in memory, mounted where only those processes see it that run with `prefix`. It goes with its
-    holder, a process that ends with its input; nothing stays behind whatever becomes of the test."""
+    """A small tmpfs that is visible only to processes started with `prefix`.
+
+    The mount belongs to a process that exits when its input closes, so it disappears even if the test crashes.
+    """
 
     def __init__(self, directory: Path, size: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -159,11 +163,11 @@ class SmallDisk:
 
     @property
     def path(self) -> Path:
-        """Its contents, as seen from outside."""
+        """The path of the file system from outside its mount namespace."""
         return Path(f"/proc/{self._holder.pid}/root{self._path}")
 
     def fill(self) -> None:
-        """Leave no byte free."""
+        """Fill the file system completely."""
         with (self.path / "ballast").open("wb", buffering=0) as ballast, contextlib.suppress(OSError):
             for size in (1 << 16, 1 << 12, 1):
                 with contextlib.suppress(OSError):
@@ -171,7 +175,7 @@ class SmallDisk:
                         pass
 
     def empty(self) -> None:
-        """Give the room back."""
+        """Free the space that `fill` used."""
         (self.path / "ballast").unlink(missing_ok=True)
 
     def close(self) -> None:

@@ -12,9 +12,9 @@ from real.campaigns.faults.disk import SmallDisk, flip_byte, written_bytes
 from real.campaigns.faults.harness import QUICK, SMALL, Harness, refused_start
 from real.campaigns.faults.scenarios import scenario
 
-#: The log is written often, in small files, by a thread of its own.
+#: Small log segments, which a separate thread syncs.
 THREAD: dict[str, Any] = {**SMALL, "fsync": "thread"}
-#: And nobody who falls behind needs a snapshot.
+#: Like THREAD, but with a log so long that a lagging member needs no snapshot.
 UNCUT: dict[str, Any] = {**THREAD, "snapshot_entries": 10_000}
 INLINE: dict[str, Any] = {**SMALL, "fsync": "inline"}
 
@@ -25,18 +25,18 @@ def _role(harness: Harness, which: str) -> str:
 
 
 def _failed(harness: Harness, name: str) -> None:
-    """Until the member has stopped itself over its disk; its process lives and says so."""
+    """Wait until a disk error has stopped the member, and check that its process then rejects writes."""
     harness.out.add(name)
     harness.until(lambda: harness[name].call("measurements")["failure"] == "StorageError", f"{name} stops itself")
     try:
         harness[name].call("put", key="k/refused", value=f"refused by {name}", timeout=1.0)
     except coord.StorageError:
         return
-    raise AssertionError(f"{name} has stopped itself, and takes a write")
+    raise AssertionError(f"{name} accepted a write after a disk error stopped it")
 
 
 def _fail(harness: Harness, name: str, mode: str) -> None:
-    """The member's disk fails; the others go on; with a disk that is well it comes back."""
+    """Make a member's disk fail, check that the others continue, and restart the member on a healthy disk."""
     with harness.fault():
         harness[name].call("disk", mode=mode)
         _failed(harness, name)
@@ -84,7 +84,7 @@ def all_eio(harness: Harness) -> None:
 
 @scenario("fsync of the leader by the system fails: EIO, by strace", options=UNCUT)
 def leader_strace(harness: Harness) -> None:
-    """As above with nothing of ours in between."""
+    """Inject EIO into the real system call, instead of using `FaultyDisk`."""
     if shutil.which("strace") is None:
         harness.notes.append("strace is not installed: not done")
         with harness.fault():
@@ -94,7 +94,7 @@ def leader_strace(harness: Harness) -> None:
     inject = "inject=fdatasync:error=EIO:when=60+"
     plain = harness[leader].prefix
     harness.kill(leader)
-    # -D: the tracer is the child, so that the process started is the member.
+    # With -D the tracer runs as a child, so the process that we start is the member itself.
     harness[leader].prefix = [*plain, "strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", inject]
     with harness.fault():
         harness.again(leader)
@@ -155,7 +155,7 @@ def hanging_follower(harness: Harness) -> None:
 
 def _hang(harness: Harness, name: str) -> None:
     with harness.fault():
-        # Its background thread may hang with it, and then it answers nothing.
+        # The member's background thread may hang too, in which case the member answers no calls.
         harness.out.add(name)
         harness[name].call("disk", mode="hanging")
         harness.progress(harness.others(name))
@@ -177,24 +177,24 @@ def hanging_and_killed(harness: Harness) -> None:
 
 @scenario("where the leader's log messages go is blocked for 8 s", options=QUICK)
 def blocked_log(harness: Harness) -> None:
-    """A member that has something to say goes on all the same."""
+    """A member keeps working while its log handler is blocked."""
     leader = harness.leads()
     others = harness.others(leader)
     with harness.fault():
         harness[leader].call("block_logs", seconds=8.0)
-        # A change of leader is worth a message.
+        # A leader change makes the member log a message.
         harness[leader].ask("transfer", to=others[0], timeout=10.0)
         harness.leader_among(others)
         harness.progress(others)
         try:
             harness[leader].ask("entry", key="k/0/0", linearizable=True, timeout=20.0).result(3.0)
         except FutureTimeout as error:
-            raise AssertionError(f"{leader} stands still for as long as nobody takes its log messages") from error
+            raise AssertionError(f"{leader} hangs while its log handler is blocked") from error
 
 
 @scenario("data directory of a stopped member put back from an older copy", options=QUICK)
 def old_copy(harness: Harness) -> None:
-    """It has forgotten what it acknowledged. It must not be believed, or be brought up to date; nothing may be lost."""
+    """The member has lost entries that it acknowledged. It must be distrusted or catch up, and no write may be lost."""
     follower = _role(harness, "follower")
     member, copy = harness[follower], harness.directory / "copy"
     harness.kill(follower)
@@ -211,7 +211,7 @@ def old_copy(harness: Harness) -> None:
 
 @contextlib.contextmanager
 def _small_disk(harness: Harness, name: str) -> Any:
-    """Start the member anew, from nothing but a copy of its files, on a small disk of its own."""
+    """Restart the member from a copy of its files, on a small disk of its own."""
     member = harness[name]
     try:
         disk = SmallDisk(harness.directory / f"disk-{name}", "4m")
@@ -233,14 +233,14 @@ def _small_disk(harness: Harness, name: str) -> Any:
 
 
 def _fill(harness: Harness, which: str) -> None:
-    # Only a follower can be moved; then leadership goes where it is wanted.
+    # Only a follower can move to the small disk. Leadership is transferred to it afterwards if needed.
     name = _role(harness, "follower")
     with _small_disk(harness, name) as disk:
         if disk is None:
             return
         if which == "leader":
             harness[harness.leads()].call("transfer", to=name, timeout=10.0)
-            assert harness.leads() == name, "leadership did not go where it was sent"
+            assert harness.leads() == name, "the leadership transfer failed"
         with harness.fault():
             disk.fill()
             log = harness[name].log
@@ -249,7 +249,7 @@ def _fill(harness: Harness, which: str) -> None:
                 harness.until(lambda: harness.leads() != name, f"{name} leads on with a full disk")
             harness.progress(harness.others(name))
             disk.empty()
-        # It goes on by itself, in the same process.
+        # The member resumes without a restart.
         harness.until(lambda: "the log is writable again" in log.read_text(errors="replace"), f"{name} does not go on")
         harness.progress(name)
 
@@ -269,24 +269,24 @@ def rot(harness: Harness) -> None:
     follower = _role(harness, "follower")
     with harness.fault():
         harness.kill(follower)
-        # The fullest file: the next one is only prepared, and in one just begun the last record might be hit, which is
-        # taken for an unfinished write.
+        # Use the fullest segment. The next one is only preallocated. In a nearly empty one, the flip might hit the last
+        # record, which recovery would treat as a torn write.
         log = max(harness[follower].data_dir.glob("wal-*[0-9]"), key=written_bytes)
         place = written_bytes(log) // 3
         flip_byte(log, place)
         before = log.read_bytes()
-        # By `start` itself, in a group as in a group of one.
+        # `start` itself must raise, as it does for a single member.
         why = refused_start(harness[follower], coord.StorageError)
         assert "damaged" in why, why
         assert log.read_bytes() == before, "a damaged log was changed"
         harness.progress(harness.others(follower))
         flip_byte(log, place)
-    # Restored, it is what it was.
+    # With the byte restored, the member starts normally.
     harness.again(follower)
 
 
 def _refused_sooner_or_later(harness: Harness, name: str) -> str:
-    """Start a member that must be refused, at its start or at its first use; the text of why."""
+    """Start a member that must fail at start-up or at its first write, and return the error message."""
     member = harness[name]
     try:
         member.start()
@@ -295,7 +295,7 @@ def _refused_sooner_or_later(harness: Harness, name: str) -> str:
         return str(error)
     finally:
         member.close()
-    raise AssertionError(f"{name} has a damaged log, and takes a write")
+    raise AssertionError(f"{name} accepted a write although its log is damaged")
 
 
 @scenario("the log of a stopped member is gone")

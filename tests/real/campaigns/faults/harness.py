@@ -20,20 +20,20 @@ from support.namespaces import Namespaces, Network, Plain, Proxies
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 
-#: Quick elections; what a busy machine makes of them are more elections, never wrong answers.
+#: Short election timeouts. On a busy machine they cause more elections, but never wrong results.
 QUICK: dict[str, Any] = {"heartbeat": 0.05, "election_timeout": (0.3, 0.6), "session_ttl": 2.0, "default_timeout": 20.0}
-#: Below the smallest log file everything happens more often: new files, snapshots.
+#: Small limits, so that new log segments and snapshots are frequent.
 SMALL: dict[str, Any] = {**QUICK, "wal_segment_bytes": 256 << 10, "snapshot_entries": 100}
 DEFAULTS: dict[str, Any] = {}
 
-#: Acknowledged writes by which each member shows that it is served.
+#: The number of acknowledged writes that counts as progress for a member.
 SOME_WRITES = 10
-#: A client's call ends by its own timeout; this is when one that does not counts as hanging.
+#: Every call has a timeout. A call that has not returned after this many seconds counts as hanging.
 HANGS_SECONDS = 50.0
 
 
 class FaultMember(MemberProcess):
-    """A member whose process records what its clients do, and has a disk that may be told to fail."""
+    """A member whose process records its clients' calls, and whose disk can be made to fail."""
 
     def __init__(self, name: str, network: Network, directory: Path, options: dict[str, Any]) -> None:
         super().__init__(name, network.peers(name), directory, options)
@@ -59,7 +59,7 @@ class FaultMember(MemberProcess):
 
 
 class Harness(Group):
-    """A group under test. Use it in a `with` statement: at its end nothing is left, whatever happened."""
+    """A group under test. As a context manager, it removes all its processes and its network on exit."""
 
     member_type = FaultMember
 
@@ -70,14 +70,14 @@ class Harness(Group):
             network = {"plain": Plain, "proxies": Proxies, "namespaces": Namespaces}[network](names)
         self.network = network
         self.members = {name: self.member_type(name, network, directory, options) for name in names}
-        #: Those that are not expected to answer: paused, refused, or their disk has failed.
+        #: The members that are not expected to answer: paused, rejected by the group, or with a failed disk.
         self.out: set[str] = set()
         self.clients: dict[str, Any] = {"pace": 0.01, "value_bytes": 0, "writers": 2, "readers": 2}
         #: When the fault began and ended.
         self.fault_began = self.fault_ended = 0.0
-        #: What a scenario found worth telling, and closes at the end.
+        #: The scenario's remarks for the table of results.
         self.notes: list[str] = []
-        #: When somebody was left without a majority.
+        #: The periods in which a member had no majority.
         self.alone: list[Alone] = []
         self.cleanup = contextlib.ExitStack()
 
@@ -96,22 +96,22 @@ class Harness(Group):
     def __getitem__(self, name: str) -> FaultMember:
         return self.members[name]
 
-    # -- Who is there
+    # -- Members and roles
 
     @property
     def alive(self) -> list[MemberProcess]:
-        """Those that are expected to answer."""
+        """The members that are expected to answer."""
         return [member for member in self.members.values() if member.alive and member.name not in self.out]
 
     def leads(self) -> str:
-        """The leader's name, once there is one that leads and can write."""
+        """Wait for a leader that can write, and return its name."""
         return self.leader().name
 
     def others(self, *names: str) -> str:
         return "".join(name for name in self.names if name not in names)
 
     def leader_among(self, names: str) -> str:
-        """The name of a leader among these, once there is one that is followed by a majority."""
+        """Wait until one of `names` leads with a quorum, and return its name."""
 
         def found() -> str:
             for name in names:
@@ -131,10 +131,10 @@ class Harness(Group):
         return value
 
     def tails(self) -> str:
-        """The end of what each member's process logged."""
+        """Return the end of each member's log output."""
         return "\n".join(f"--- {member.name}\n{member.tail()[-1500:]}" for member in self.members.values())
 
-    # -- Their life
+    # -- Starting and stopping
 
     def begin(self, *names: str) -> None:
         """Start these members, and their clients."""
@@ -143,7 +143,7 @@ class Harness(Group):
             self[name].call("begin_clients", **self.clients)
 
     def again(self, *names: str) -> None:
-        """Start these, which were killed, on what they left."""
+        """Restart killed members on their existing data, with their clients."""
         self.out -= set(names)
         self.begin(*names)
 
@@ -163,14 +163,14 @@ class Harness(Group):
 
     @contextlib.contextmanager
     def fault(self) -> Iterator[None]:
-        """The time in which the fault is there. Its end is asked for, not waited for: the network is healed."""
+        """Record when the fault starts and ends. On exit, heal the network, but do not wait for recovery."""
         self.fault_began = clock()
         yield
         self.network.heal()
         self.fault_ended = clock()
 
     def hold_alone(self, name: str, seconds: float) -> None:
-        """Let things be for so long, in which `name` can reach no majority, and is asked for a write."""
+        """Attempt a write on `name`, which cannot reach a majority, and record this period of `seconds`."""
         began = clock()
         self[name].call("write_once", timeout=seconds)
         self.hold(max(0.0, began + seconds - clock()))
@@ -178,11 +178,11 @@ class Harness(Group):
 
     @staticmethod
     def hold(seconds: float) -> None:
-        """Let things be as they are."""
+        """Leave the current state unchanged for `seconds`."""
         time.sleep(seconds)
 
     def progress(self, names: str, writes: int = SOME_WRITES) -> None:
-        """Until the clients of each of these members have had so many more writes acknowledged."""
+        """Wait until the clients of each of these members have completed `writes` more writes."""
         goals = {name: self._acknowledged(name) + writes for name in names}
         self.until(
             lambda: all(self._acknowledged(name) >= goal for name, goal in goals.items()),
@@ -197,9 +197,9 @@ class Harness(Group):
     # -- The end
 
     def finish(self) -> tuple[Recorded, list[dict[str, list[Any]]]]:
-        """End the clients, let all members come to the same index, and collect what they recorded and hold."""
+        """Stop the clients, wait until the members converge, and return the histories and each member's data."""
         call_all(self.alive, "end_clients", timeout=HANGS_SECONDS)
-        # What a member asked for before, and was never answered, comes before this or not at all.
+        # A member's earlier unanswered writes are applied before its final write, or never.
         newest = max(call_all(self.alive, "mark"))
         check_states(self.settled())
         everything = [member.call("everything", timeout=MAX_WAIT) for member in self.alive]
@@ -209,7 +209,7 @@ class Harness(Group):
         return read_records(self.directory.glob("*.history")), everything
 
     def check_syncs(self, name: str) -> None:
-        """What the system has dropped after a failed sync, another sync would not bring back."""
+        """Check that no failed sync was retried. The kernel may have dropped the data, which a retry cannot restore."""
         assert not self[name].call("disk_measurements")["syncs_after_failure"], (
             f"{name} synced again after a failed sync"
         )
@@ -227,8 +227,10 @@ class Measured:
 
 
 def measure(recorded: Recorded, began: float, ended: float) -> Measured:
-    """Leader changes and terms since the fault began; the longest time without an acknowledged write while it was
-    there, and after it."""
+    """Count leader changes and terms since the fault began, and find the longest gaps between writes.
+
+    The gaps between acknowledged writes are measured separately during and after the fault.
+    """
     measured = Measured()
     elected = {role.term for role in recorded.roles if role.role == "leader" and role.at >= began}
     measured.leader_changes = len(elected)
@@ -250,7 +252,7 @@ def _longest_gap(times: list[float], began: float, ended: float) -> float:
 
 
 def refused_start(member: FaultMember, error: type[coord.CoordError]) -> str:
-    """Start a member that must be refused at once; the text of why."""
+    """Start a member whose start-up must raise `error`, and return the message."""
     try:
         member.start()
     except error as refusal:

@@ -38,7 +38,9 @@ def wiped(harness: Harness) -> None:
         _never_votes(harness, name)
         with pytest.raises(coord.IdentityError, match="refused by its group"):
             harness[name].call("put", key="k/wiped", value="by the wiped one", timeout=1.0)
-        assert not harness[name].call("status")["applied_index"], f"{name} lost its data, and took part"
+        assert not harness[name].call("status")["applied_index"], (
+            f"{name} applied entries although it had lost its data"
+        )
 
 
 @scenario("data directories of all but one wiped: nothing is written, nothing is lost")
@@ -53,7 +55,7 @@ def mostly_wiped(harness: Harness) -> None:
         harness.start(*harness.names)
         harness[left].call("begin_clients", **harness.clients)
         harness.hold_alone(left, 3.0)
-        # Their own directories again.
+        # Restore the original directories.
         harness.kill(*others)
         for name, place in kept.items():
             shutil.rmtree(harness[name].data_dir)

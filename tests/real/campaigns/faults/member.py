@@ -37,8 +37,7 @@ class FaultyMember(MemberBackend):
 
 
 class FaultyNode(coord.Node):
-    """A node on a faulty disk. `lies`: it answers linearizable reads from its own copy, to see whether that is found
-    out."""
+    """A node on a faulty disk. With `lies`, it is a mutant that answers linearizable reads from its own replica."""
 
     def __init__(self, *arguments: Any, disk: FaultyDisk, lies: bool, **settings: Any) -> None:
         super().__init__(*arguments, **settings)
@@ -48,8 +47,11 @@ class FaultyNode(coord.Node):
 
 
 def keep_to_proxies() -> None:
-    """Behind proxies each member has other addresses for the others. So it goes by those it was given, and not by what
-    the log says, or who introduces itself: those lead past what is cut, or into it."""
+    """Make the member use only its configured peer addresses.
+
+    Each member reaches the others through its own proxies. Addresses from the log or from a peer's greeting would
+    bypass a partition, or use the wrong link.
+    """
     Joining.peers = lambda joining: others(joining._configured, joining._replica.identity.name)
 
 
@@ -71,22 +73,22 @@ class FaultyServed(Served):
             self._clients.stop(timeout)
 
     def write_once(self, timeout: float) -> int:
-        """Have the clients write one thing more; its revision, or 0 if it was not acknowledged."""
+        """Make one extra write. Returns its revision, or 0 if it was not acknowledged."""
         assert self._clients is not None
         return self._clients.write_once(timeout)
 
     def mark(self) -> int:
-        """Have the clients, which have ended, write one thing more; its revision."""
+        """Make a final write after the clients have stopped, and return its revision."""
         assert self._clients is not None
         return self._clients.mark()
 
     def told(self) -> int:
-        """The newest revision that the watch of the clients has told."""
+        """Return the latest revision that the clients' watch has delivered."""
         assert self._clients is not None
         return self._clients.told
 
     def acknowledged(self) -> int:
-        """Writes of this process's clients that have returned."""
+        """Return the number of acknowledged writes in this process."""
         return self._recorder.acknowledged if self._recorder is not None else 0
 
     def disk(self, mode: str, seconds: float = 0.0) -> None:
@@ -96,7 +98,7 @@ class FaultyServed(Served):
         return {"faults": self._disk.faults, "syncs_after_failure": self._disk.syncs_after_failure}
 
     def measurements(self) -> dict[str, Any]:
-        """What the member has counted; answers whatever has become of it."""
+        """Return the member's counters. Works even if the member has failed."""
         replica = self._node._caller.running_loop().engine
         counters = replica.counters
         return {
@@ -110,7 +112,7 @@ class FaultyServed(Served):
         }
 
     def hog(self, threads: int, seconds: float) -> None:
-        """Keep the interpreter busy with that many threads."""
+        """Run CPU-bound threads that compete for the GIL."""
         end = time.monotonic() + seconds
 
         def work() -> None:
@@ -124,7 +126,7 @@ class FaultyServed(Served):
             thread.join()
 
     def block_logs(self, seconds: float) -> None:
-        """For so long whoever logs anything waits, as on a full pipe."""
+        """Block every logging call for `seconds`, as a full pipe would."""
         until = time.monotonic() + seconds
 
         def block(record: logging.LogRecord) -> bool:

@@ -119,7 +119,7 @@ def quorum_loss(harness: Harness) -> None:
     hub = harness.others(harness.leads())[0]
     with harness.fault():
         harness.network.keep(*(hub + other for other in harness.others(hub)))
-        # The old one steps down by itself, once a majority has been silent for an election timeout.
+        # The old leader steps down when a majority has been silent for an election timeout.
         harness.until(lambda: harness[hub].call("status")["role"] == "leader", f"{hub}, whom all reach, leads")
         harness.progress(harness.names)
         harness.hold(WHILE)
@@ -144,7 +144,7 @@ def chain_by_default(harness: Harness) -> None:
         harness.network.keep(leader + middle, middle + end)
         harness.progress(leader + middle)
         harness.hold(5.0)
-        assert harness[leader].call("status")["term"] == term, "the end of the chain that is cut off deposed the leader"
+        assert harness[leader].call("status")["term"] == term, "the member that cannot reach the leader deposed it"
 
 
 @scenario("constrained election: all reach only one, whose log is old", network="cut", **FIVE)
@@ -261,7 +261,7 @@ def delay_and_kill(harness: Harness) -> None:
 
 @scenario("delay beyond the election timeout: 0 to 500 ms each way", network="proxies")
 def delay_beyond(harness: Harness) -> None:
-    """Nothing need succeed; nothing may go wrong."""
+    """Calls may fail, but the safety checks must pass."""
     assert isinstance(harness.network, Proxies)
     with harness.fault():
         harness.network.weather(delay=(0.0, 0.5))

@@ -12,9 +12,9 @@ from support.waiting import MAX_WAIT
 
 #: Twice the longest election timeout of QUICK.
 LONG_PAUSE = 1.2
-#: Power cuts after which nothing was lost yet.
+#: The maximum number of power cuts to try until one loses data.
 CUTS_MAX = 20
-#: Of a sync of a disk that is about to lose its power; below the election timeout.
+#: The duration of each sync before a power cut. It is shorter than the election timeout.
 SYNC_SECONDS = 0.1
 
 
@@ -85,7 +85,7 @@ def kill_a_majority(harness: Harness) -> None:
         harness.kill(*harness.others(left))
         harness.hold_alone(left, 2.0)
         harness[left].call("local", key="k/0/0")
-        assert harness[left].call("status")["role"] != "leader", f"{left} leads, alone"
+        assert harness[left].call("status")["role"] != "leader", f"{left} leads without a majority"
     harness.again(*harness.others(left))
 
 
@@ -99,7 +99,7 @@ def power_cut(harness: Harness) -> None:
     rng, lost = random.Random(1), 0
     for number in itertools.count(1):
         with harness.fault():
-            # So slow that something is always written and not yet synced.
+            # With slow syncs, there is always unsynced data.
             for name in harness.names:
                 harness[name].call("disk", mode="slow", seconds=SYNC_SECONDS)
             harness.progress("a", 3)
@@ -137,7 +137,7 @@ def _pause(harness: Harness, name: str, seconds: float, others_go_on: bool) -> N
         if others_go_on:
             harness.progress(harness.others(name))
         harness.hold(seconds)
-        # Its clients read linearizably at once, and would find what was there before the pause.
+        # Its clients immediately make linearizable reads, which must not return the data from before the pause.
         harness.resume(name)
         harness.progress(name)
 

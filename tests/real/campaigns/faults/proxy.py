@@ -18,22 +18,22 @@ from collections.abc import Callable
 
 from support.waiting import MAX_WAIT
 
-#: Bytes of one connection and direction on their way, beyond which its sender has to wait.
+#: The most bytes to buffer for one direction of a connection. Beyond that, the sender blocks.
 HELD_BYTES_MAX = 256 << 10
 _PIECE = 16 << 10
 _IDLE_SECONDS = 0.5
 
 
 class Conditions:
-    """How a link is at present. Any thread may change it."""
+    """The current conditions of a link. Any thread may change them."""
 
     def __init__(self) -> None:
         self.cut = False
-        #: Seconds each piece takes, drawn anew between these two; later pieces never overtake.
+        #: The range of each chunk's random delay, in seconds. Chunks stay in order.
         self.delay = (0.0, 0.0)
-        #: Bytes in a second; 0: as many as come.
+        #: Bytes per second, or 0 for no limit.
         self.rate = 0.0
-        #: Ends all connections, once.
+        #: Set this to close all current connections.
         self.reset = False
 
 
@@ -57,7 +57,7 @@ class _Flow:
         self.held_bytes += len(data)
 
     def give(self, now: float) -> None:
-        """Pass on what is due, as far as the sink takes it. Raises OSError."""
+        """Forward as much of the due data as the sink accepts. Raises OSError."""
         while self.held and self.held[0][0] <= now:
             due, data = self.held[0]
             sent = self.sink.send(data)
@@ -69,7 +69,7 @@ class _Flow:
 
 
 class Link:
-    """One member's way to another: a port that stands for it."""
+    """A listening port that forwards one member's connections to another member."""
 
     def __init__(self, target: tuple[str, int]) -> None:
         self.conditions = Conditions()
@@ -95,7 +95,7 @@ class Link:
         self.flows += [_Flow(near, far), _Flow(far, near)]
 
     def drop(self, *ends: socket.socket) -> None:
-        """End the connections that have any of these ends."""
+        """Close the connections that use any of these sockets."""
         for flow in [flow for flow in self.flows if flow.source in ends or flow.sink in ends]:
             flow.source.close()
             flow.sink.close()
@@ -113,7 +113,7 @@ class Proxy:
         self._links = links
         self._rng = random.Random(seed)
         self._ending = False
-        #: How often the thread has looked at the conditions, and tells those who wait for it to.
+        #: Counts the loop's iterations, so that `changed` can wait until the thread has read the conditions.
         self._looks = 0
         self._looked = threading.Condition()
         self._near, self._far = socket.socketpair()
@@ -123,11 +123,11 @@ class Proxy:
         self._thread.start()
 
     def changed(self) -> None:
-        """Some link's conditions are not what they were: from now on what is sent meets the new ones."""
+        """Wait until changed conditions apply to all data that is sent from now on."""
         with self._looked:
             looks = self._looks
             self._wake()
-            assert self._looked.wait_for(lambda: self._looks > looks, MAX_WAIT), "the proxy stands still"
+            assert self._looked.wait_for(lambda: self._looks > looks, MAX_WAIT), "the proxy thread hangs"
 
     def close(self) -> None:
         self._ending = True

@@ -17,10 +17,10 @@ from typing import Any
 
 from coord._platform.clock import clock
 
-#: How a call ended. REFUSED: it certainly had no effect. UNKNOWN: it may have happened; also if it never returned.
+#: The outcomes of a call. REFUSED: it had no effect. UNKNOWN: it may have had an effect, or it never returned.
 OK, CONFLICT, REFUSED, UNKNOWN = "ok", "conflict", "refused", "unknown"
 
-#: What a call was.
+#: The operations that write.
 WRITES = ("put", "cas", "delete", "transaction")
 
 
@@ -43,7 +43,7 @@ class Recorder:
         self._line(end=number, outcome=outcome, at=clock(), **what)
 
     def acknowledge(self, number: int, revision: int) -> None:
-        """A write has returned."""
+        """Record that a write succeeded."""
         self.end(number, OK, revision=revision)
         with self._lock:
             self.acknowledged += 1
@@ -55,7 +55,7 @@ class Recorder:
         self._line(**what)
 
     def _line(self, **what: Any) -> None:
-        # One write to a file opened for appending: lines of several threads do not mix.
+        # A single append is atomic, so the lines of different threads do not interleave.
         os.write(self._descriptor, json.dumps(what).encode() + b"\n")
 
 
@@ -67,16 +67,16 @@ class Call:
     client: str
     op: str
     invoked: float
-    #: What was asked: key and value, the revision expected; for a transaction `puts` and `requires`.
+    #: The arguments: key, value and expected revision, or `puts` and `requires` for a transaction.
     asked: dict[str, Any]
     outcome: str = UNKNOWN
     returned: float = float("inf")
-    #: What was answered: the revision of a write; revision and value of a read; the entry found of a conflict.
+    #: The result: a write's revision, a read's revision and value, or the entry that caused a conflict.
     answer: dict[str, Any] = field(default_factory=dict)
 
     @property
     def writes(self) -> dict[str, Any]:
-        """Values by key; None: deleted."""
+        """The written values by key. None means a delete."""
         if self.op not in WRITES:
             return {}
         if self.op == "transaction":
@@ -92,13 +92,13 @@ class Call:
 
 @dataclass(slots=True)
 class Event:
-    """One change, as a watch told it. `value` is None for a delete."""
+    """One change that a watch delivered. `value` is None for a delete."""
 
     key: str
     value: Any
     revision: int
     at: float
-    #: Not seen happening, but found in a snapshot; then the revision of a delete is not its own.
+    #: Whether the event comes from a snapshot. If so, the revision of a delete is not its true revision.
     resync: bool = False
 
 
@@ -107,7 +107,7 @@ class Watched:
     """One watch, from its first event on."""
 
     name: str
-    #: Every change from this revision on must be in it; 0 if it began with what was there, not with changes.
+    #: The watch must deliver every change from this revision on. 0 means that it started with the current data.
     since: int
     events: list[Event] = field(default_factory=list)
 
@@ -134,7 +134,7 @@ class Recorded:
         return (call for call in self.calls if call.op in ops)
 
     def acknowledged(self) -> list[Call]:
-        """The writes that returned, in the order in which they did."""
+        """Return the acknowledged writes, in the order in which they returned."""
         return sorted((call for call in self.of(*WRITES) if call.outcome == OK), key=lambda call: call.returned)
 
 

@@ -19,9 +19,9 @@ from real.campaigns.faults.harness import QUICK, Harness, Measured, measure
 from real.campaigns.faults.record import CONFLICT, OK, REFUSED, UNKNOWN, Recorded
 from support.namespaces import namespaces_allowed
 
-#: Checks of what need not come up in every run: watches that no snapshot interrupted, conflicts.
+#: Checks that may cover no items: a run need not have conflicts, or a watch that no snapshot interrupted.
 MAY_BE_FEW = {"watched too", "conflicts"}
-#: Before the fault, and after all serve again.
+#: Seconds of undisturbed load before the fault, and after recovery.
 CALM_SECONDS = 0.4
 
 
@@ -32,10 +32,10 @@ class Scenario:
     name: str
     act: Callable[[Harness], None]
     members: str = "abc"
-    #: "plain"; "cut": whatever can cut; "proxies" or "namespaces": that.
+    #: "plain", "proxies", "namespaces", or "cut" for any network that can be partitioned.
     network: str = "plain"
     options: dict[str, Any] = field(default_factory=dict)
-    #: Changes to what clients do.
+    #: Overrides for the clients' settings.
     clients: dict[str, Any] = field(default_factory=dict)
     #: Whether `--quick` and pytest include it.
     quick: bool = False
@@ -43,7 +43,7 @@ class Scenario:
 
 @dataclass(slots=True)
 class Row:
-    """What came of one scenario."""
+    """The result of one scenario."""
 
     scenario: Scenario
     network: str
@@ -98,7 +98,7 @@ def scenario(
 
 def scenarios(quick: bool = False) -> list[Scenario]:
     """Return all scenarios, or only the quick ones."""
-    # They register themselves.
+    # Importing the modules registers their scenarios.
     from real.campaigns.faults import disk_faults, identity_faults, network_faults, process_faults, series
 
     assert disk_faults and identity_faults and network_faults and process_faults and series
@@ -109,7 +109,7 @@ _allowed: list[bool] = []
 
 
 def network_for(wanted: str) -> str:
-    """The network to use for what a scenario wants; "" when that is not permitted here."""
+    """Return the kind of network to use for `wanted`, or "" if this machine does not permit it."""
     if not _allowed:
         _allowed.append(namespaces_allowed())
     if wanted == "cut":
@@ -120,7 +120,7 @@ def network_for(wanted: str) -> str:
 
 
 def run(one: Scenario, directory: Path) -> Row:
-    """Run it on what is permitted. Raises AssertionError at the first thing that must not be."""
+    """Run a scenario on a permitted network. Raises AssertionError at the first violation."""
     began = time.monotonic()
     network = network_for(one.network)
     assert network, "not permitted here"
@@ -142,13 +142,13 @@ def run(one: Scenario, directory: Path) -> Row:
 
 
 def check(recorded: Recorded, everything: list[dict[str, list[Any]]], alone: Iterable[Alone] = ()) -> dict[str, int]:
-    """All judges; how much each looked at."""
+    """Run all checkers, and return the number of items that each covered."""
     checked = checker.check_all(recorded)
     checked.update(second_opinion.check_shared(recorded))
     checked["end"] = checker.check_end(recorded, everything)
     if alone:
         checked["alone"] = checker.check_alone(recorded, alone)
     checker.check_gaps(recorded)
-    # Nothing of this can fail to be found for want of anything to look at.
-    assert all(checked[name] for name in checked.keys() - MAY_BE_FEW), f"something was not looked at: {checked}"
+    # A check must not pass merely because it had nothing to check.
+    assert all(checked[name] for name in checked.keys() - MAY_BE_FEW), f"a check covered no items: {checked}"
     return checked

@@ -21,8 +21,10 @@ _OUTCOMES = {OK: history.OK, CONFLICT: history.CONFLICT, REFUSED: history.FAILED
 
 
 def check_shared(recorded: Recorded) -> dict[str, int]:
-    """By search, which does not trust revisions to be the order; by revisions; and each watch. Raises what is wrong. A
-    history too entangled to be decided counts as not searched."""
+    """Check the history by a linearizability search, by revisions, and for each watch. Raises at a violation.
+
+    The search does not rely on the order of revisions. If it cannot decide a history, "searched" is 0.
+    """
     log = build_log(recorded)
     operations = operations_of(recorded, log)
     changes = changes_of(log)
@@ -73,7 +75,7 @@ def _operation(number: int, call: Call, log: Log) -> history.Operation:
         outcome=_OUTCOMES[call.outcome],
     )
     if call.outcome == OK and writes:
-        # A delete of what is not there has a revision of its own, at which nothing changed.
+        # Deleting a missing key returns a revision, but changes nothing.
         changed = not operation.deletes or operation.deletes[0] in log.changes.get(call.revision, {})
         operation.revision = call.revision if changed else 0
     elif call.outcome == CONFLICT:
@@ -98,7 +100,7 @@ def _is_resynced(watched: Watched) -> bool:
 
 
 def _is_whole(recorded: Recorded, log: Log) -> bool:
-    """Whether some watch has told everything from the beginning to the end."""
+    """Return whether any watch delivered every change from the first revision to the last."""
     newest = max(log.changes, default=0)
     return any(
         watched.since == 1 and not _is_resynced(watched) and watched.events and watched.events[-1].revision == newest

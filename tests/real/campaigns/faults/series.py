@@ -35,7 +35,7 @@ def _one_after_the_other(harness: Harness, *acts: Callable[[Harness], None]) -> 
 
 @scenario("series: processes and disks", quick=True, options={**SMALL, "fsync": "thread"})
 def processes_and_disks(harness: Harness) -> None:
-    # Who was wiped stays away.
+    # `wiped` comes last, because the wiped member does not rejoin.
     _one_after_the_other(harness, pause_until_snapshot, kill_the_leader, leader_eio, kill_all, power_cut, wiped)
 
 

@@ -25,7 +25,7 @@ def disk(tmp_path: Path) -> FaultyDisk:
     return FaultyDisk(str(tmp_path / "journal"))
 
 
-def test_a_power_cut_takes_what_was_not_synced(disk: FaultyDisk, tmp_path: Path) -> None:
+def test_a_power_cut_discards_unsynced_data(disk: FaultyDisk, tmp_path: Path) -> None:
     path = tmp_path / "data" / "log"
     handle = disk.create(str(path), 64)
     disk.write(handle, 0, [b"kept"])
@@ -35,7 +35,7 @@ def test_a_power_cut_takes_what_was_not_synced(disk: FaultyDisk, tmp_path: Path)
     lost = cut_power(tmp_path / "data", tmp_path / "journal", random.Random(1))
     assert 0 < lost <= 11
     assert path.with_name("renamed").read_bytes() == (b"kept" + b"lost or not"[: 11 - lost]).ljust(64, b"\0")
-    # What was taken is not taken again.
+    # A second power cut loses nothing more.
     assert cut_power(tmp_path / "data", tmp_path / "journal", random.Random(1)) == 0
 
 
@@ -78,7 +78,7 @@ def test_a_flipped_byte(tmp_path: Path) -> None:
 
 @pytest.fixture
 def link() -> Iterator[Link]:
-    """A way to a server that echoes."""
+    """A proxied link to an echo server."""
     server = socket.create_server(("127.0.0.1", 0))
 
     def echo(connection: socket.socket) -> None:
@@ -115,13 +115,13 @@ def change(link: Link, **values: object) -> None:
     link.proxy.changed()
 
 
-def test_a_proxy_passes_on(link: Link) -> None:
+def test_a_proxy_forwards_data(link: Link) -> None:
     with connect(link) as connection:
         connection.sendall(b"hello")
         assert connection.recv(10) == b"hello"
 
 
-def test_a_proxy_holds_what_is_sent_while_it_is_cut(link: Link) -> None:
+def test_a_proxy_buffers_data_during_a_partition(link: Link) -> None:
     with connect(link) as connection:
         connection.sendall(b"before")
         assert connection.recv(10) == b"before"
@@ -141,10 +141,10 @@ def test_a_proxy_delays(link: Link) -> None:
         began = time.monotonic()
         connection.sendall(b"late")
         assert connection.recv(10) == b"late"
-        assert time.monotonic() - began >= 0.2, "there and back takes twice the delay"
+        assert time.monotonic() - began >= 0.2, "a round trip must take twice the delay"
 
 
-def test_a_proxy_is_slow(link: Link) -> None:
+def test_a_proxy_limits_the_rate(link: Link) -> None:
     with connect(link) as connection:
         change(link, rate=10_000.0)
         began = time.monotonic()

@@ -15,7 +15,7 @@ from real.campaigns.command import matches, table
 from real.campaigns.hostile.attacks import ATTACKS
 from real.campaigns.hostile.campaign import HEAD, AttackedGroup
 
-#: In memory, where there is such a place: how long a disk takes is no part of what is measured.
+#: Use memory if possible, so that disk latency does not affect the measurements.
 PLACE = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 

@@ -33,9 +33,9 @@ from coord.transports.curve import new_secret, public_of
 from support.raw_client import RawClient, summed_again
 from support.transport_harness import GREETING
 
-#: Connections that one attacker has at a time, where that is what the attack is about.
+#: The number of connections that the connection flood keeps open.
 CONNECTIONS = 2000
-#: Frames sent between two looks at the clock.
+#: The most frames to send between two checks of the clock.
 RUN = 100
 
 
@@ -44,14 +44,14 @@ class Target:
     """The member to attack, and what the attacker has."""
 
     address: str
-    #: The member's public key: no secret, every client has it.
+    #: The member's public key, which every client has.
     public: bytes
-    #: Of a client that the members know.
+    #: The keys of a client that the members trust.
     keys: coord.Keys
     until: float
-    #: Set when it is told to end before.
+    #: Set to stop the attack early.
     ended: threading.Event = field(default_factory=threading.Event)
-    #: Messages in a second, of a client that sends many.
+    #: Messages per second for `many_messages`.
     rate: int = 10_000
 
     @property
@@ -67,7 +67,7 @@ Sent = Counter[str]
 
 
 def connection_flood(target: Target) -> Sent:
-    """Connect, and say nothing, as often as one can."""
+    """Open connections as fast as possible, and send nothing."""
     sent: Sent = Counter()
     held: deque[socket.socket] = deque()
     while target.goes_on:
@@ -83,7 +83,7 @@ def connection_flood(target: Target) -> Sent:
 
 
 def slow_handshake(target: Target) -> Sent:
-    """Many who say the first words letter by letter."""
+    """Send the start of the greeting one byte at a time, on many connections."""
     sent: Sent = Counter()
     held: list[socket.socket] = []
     letter = 0
@@ -103,7 +103,7 @@ def slow_handshake(target: Target) -> Sent:
 
 
 def garbage(target: Target) -> Sent:
-    """Random bytes at every point of the conversation, from many who hang up at once or wait."""
+    """Send random bytes at each stage of the handshake, and keep the latest connections open."""
     sent: Sent = Counter()
     chance = random.Random(7)
     held: deque[socket.socket] = deque()
@@ -123,7 +123,7 @@ def garbage(target: Target) -> Sent:
 
 
 def wrong_keys(target: Target) -> Sent:
-    """Keys that no member knows, one for each connection; and connections without any."""
+    """Connect with a new untrusted key each time, or without a key."""
     sent: Sent = Counter()
     with zmq.Context() as context:
         while target.goes_on:
@@ -144,7 +144,7 @@ def wrong_keys(target: Target) -> Sent:
 
 
 def forged_name(target: Target) -> Sent:
-    """A client's key, and frames that say they are a member's, or another client's."""
+    """Use a client's key to send frames with the name of a member or of another client."""
     sent: Sent = Counter()
     client = _client(target)
     identity = client.identity
@@ -156,7 +156,7 @@ def forged_name(target: Target) -> Sent:
 
 
 def oversized(target: Target) -> Sent:
-    """Questions longer than any question is, up to what a frame may have; and now and then one beyond that."""
+    """Send oversized queries within the frame limit, and occasionally a frame that exceeds it."""
     sent: Sent = Counter()
     client = _client(target)
     question = encode(client.identity, "", QueryRequest(1, "get", ("k",)))
@@ -176,7 +176,7 @@ def oversized(target: Target) -> Sent:
 
 
 def nested(target: Target) -> Sent:
-    """Arrays in arrays in arrays: in questions, and in commands, which every member would read."""
+    """Send deeply nested arrays in queries, and in commands, which every member would decode."""
     sent: Sent = Counter()
     client = _client(target)
     deep = (b"\x91" * 900 + b"\x90") * 60
@@ -193,7 +193,7 @@ def nested(target: Target) -> Sent:
 
 
 def many_messages(target: Target) -> Sent:
-    """A valid client that asks far more than it waits for."""
+    """Send queries from a valid client at a high rate, without waiting for the answers."""
     client = _client(target)
     frames = [
         encode(client.identity, "", QueryRequest(number, "get", ("honest-a",), True)) for number in range(1, 1000)
@@ -202,8 +202,10 @@ def many_messages(target: Target) -> Sent:
 
 
 def endless(target: Target) -> Sent:
-    """Messages of so many parts that none ever ends, over connections with a valid key. libzmq sends none before it is
-    whole; but one piece of memory can be all of its parts."""
+    """Send multipart messages that are too long to finish, with a valid key.
+
+    libzmq sends only complete messages, but all parts can share one buffer.
+    """
     sent: Sent = Counter()
     for _ in range(3):
         if not target.goes_on:
@@ -226,7 +228,7 @@ def endless(target: Target) -> Sent:
 
 
 def half_open(target: Target) -> Sent:
-    """Connections with a valid key whose other end is gone without a word: this process stops, and nothing answers."""
+    """Open connections with a valid key, and then pause this process so that they become silent."""
     with zmq.Context() as context:
         dealers = []
         for _ in range(200):
@@ -245,7 +247,7 @@ def half_open(target: Target) -> Sent:
 
 
 def _stand_still(seconds: float) -> None:
-    """At most so long: whoever tells this process to end wakes it up, too, if there is still anybody to do so."""
+    """Pause this process for at most `seconds`. The parent resumes it earlier when it ends the attack."""
     wake = f"import os, time; time.sleep({max(0.1, seconds)}); os.kill({os.getpid()}, {int(signal.SIGCONT)})"
     with subprocess.Popen([sys.executable, "-c", wake], stdin=subprocess.DEVNULL) as waker:
         os.kill(os.getpid(), signal.SIGSTOP)
@@ -267,7 +269,7 @@ ATTACKS: dict[str, Callable[[Target], Sent]] = {
 
 
 def _client(target: Target) -> RawClient:
-    """Welcomed, with a session."""
+    """Return a client that is attached and has a session."""
     return RawClient({"a": target.address}, "evil", keys=target.keys).open("a")
 
 
@@ -280,7 +282,7 @@ def _unlock(dealer: zmq.Socket[bytes], server: bytes, public: bytes, secret: byt
 def _flood(
     target: Target, client: RawClient, frames: list[bytes], sent: Sent, rate: int, seconds: float = float("inf")
 ) -> Sent:
-    """Send them over and over, so many in a second, and read what comes back."""
+    """Send `frames` repeatedly at `rate` per second, and drain the replies."""
     began, number = clock(), 0
     while target.goes_on and clock() < began + seconds:
         client.dialer.poll(0.0)

@@ -24,11 +24,11 @@ from support.waiting import MAX_WAIT
 
 PROCESS = Path(__file__).with_name("process.py")
 ATTACKS = Path(__file__).with_name("attacks.py")
-#: Threads of an honest client, and seconds from one write of each to the next.
+#: The number of threads in a legitimate client, and the seconds between each thread's writes.
 THREADS, EVERY = 4, 0.1
-#: What is counted when a connection ends, so perhaps not before the attack does.
+#: This reason is counted when a connection closes, which may be after the attack has ended.
 AT_THE_END = "T ended"
-#: What the memory of a member may grow by, and how much longer than in peace one in a hundred writes may take.
+#: The limits for a member's memory growth, and for the ratio of p99 write latency with and without an attack.
 GROWTH_MAX = 64 << 20
 RATIO_MAX = 3.0
 
@@ -37,17 +37,17 @@ HEAD = ["attack on the leader", "sent", "leader changes", "memory, MiB", "p99, m
 
 @dataclass(slots=True)
 class Outcome:
-    """What an attack sent, and what it did."""
+    """The traffic that an attack sent, and its effects."""
 
     attack: str
     sent: Counter[str]
     leader_changes: int
-    #: Bytes by which the memory of a member grew, at most.
+    #: The largest growth of any member's memory, in bytes.
     growth: int
-    #: Milliseconds in which 99 of 100 writes were done.
+    #: The 99th percentile of write latency, in milliseconds.
     p99: float
     p99_in_peace: float
-    #: What the members refused, by reason.
+    #: The members' rejections, by reason.
     refused: Counter[str]
     errors: list[str] = field(default_factory=list)
 
@@ -72,7 +72,7 @@ class Outcome:
 
 
 class AttackedGroup(Group):
-    """Members a, b and c with keys, and a client at each that writes. Use it in a `with` statement."""
+    """Members a, b and c with CURVE keys, each with a client that writes. Use it in a `with` statement."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
         super().__init__(directory, forked=True, **options)
@@ -112,13 +112,15 @@ class AttackedGroup(Group):
     def attacked(
         self, attacks: Iterable[str], seconds: float, peace_seconds: float, reasons: Iterable[str] = ()
     ) -> Outcome:
-        """Peace for so long, and then these attacks on the leader, all at once. If `reasons` are given, they end as
-        soon as something has been refused for each."""
+        """Measure a baseline for `peace_seconds`, then run these attacks on the leader simultaneously.
+
+        If `reasons` are given, the attacks end as soon as a rejection has been counted for each reason.
+        """
         leader = self.leader()
         self._writes()
         time.sleep(peace_seconds)
         peace, errors = self._writes()
-        assert not errors, f"writes failed before anything was done: {errors}"
+        assert not errors, f"writes failed before the attack: {errors}"
         for member in self.alive:
             member.call("begin")
         before = {member.name: member.call("measurements") for member in self.alive}
@@ -151,7 +153,7 @@ class AttackedGroup(Group):
     def _attack(
         self, attacks: Iterable[str], leader: MemberProcess, seconds: float, enough: Callable[[], bool] | None
     ) -> Counter[str]:
-        """What was sent in so many seconds, or until there was enough."""
+        """Run the attacks for `seconds` or until `enough()` is true, and return counts of what they sent."""
         settings = {
             "address": self.peers[leader.name],
             "public": self._public[leader.name],
@@ -160,8 +162,8 @@ class AttackedGroup(Group):
         }
         sent: Counter[str] = Counter()
         with contextlib.ExitStack() as running:
-            # They have less of the processors than the members: real ones bring their own. But those that go on until
-            # they are refused must get there.
+            # Lower the attackers' priority, because real attackers would not share the members' CPUs. Attacks that run
+            # until they are rejected need enough CPU time to get that far.
             command = ["nice", "-n", "5" if enough else "15", sys.executable, str(ATTACKS)]
             environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
             processes = []
@@ -185,20 +187,20 @@ class AttackedGroup(Group):
         return sent
 
     def _writes(self) -> tuple[list[float], list[str]]:
-        """Seconds that each write took since this was last asked, and what went wrong."""
+        """Return the writes' durations in seconds and their errors, since the previous call."""
         found = [client.call("taken") for client in self.clients]
         return [took for each in found for took in each["took"]], [error for each in found for error in each["errors"]]
 
 
 def _end(process: subprocess.Popen[bytes]) -> bytes:
-    """End an attack by ending its input; what it said."""
+    """Stop an attack by closing its input, and return its output."""
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.close()
     deadline = time.monotonic() + MAX_WAIT
     while process.poll() is None:
         assert time.monotonic() < deadline, "an attack does not end"
-        # One of them stops itself.
+        # The half-open attack pauses its own process.
         process.send_signal(signal.SIGCONT)
         time.sleep(0.05)
     return process.stdout.read()

@@ -13,9 +13,9 @@ from coord._platform.clock import clock
 from real.campaigns.child import run_child
 from support.member_program import Served
 
-#: What most systems allow a process.
+#: The usual limit on a process's file descriptors.
 DESCRIPTORS = 1024
-#: Writing it to this file makes the system forget the most memory that the process ever had.
+#: Writing this value to /proc/self/clear_refs resets the process's peak memory usage.
 _FORGET_PEAK = "5"
 
 
@@ -23,7 +23,7 @@ class HostileServed(Served):
     """A member under attack."""
 
     def begin(self) -> None:
-        """From now on `measurements` tells the most memory there was."""
+        """Reset the peak memory usage that `measurements` reports."""
         Path("/proc/self/clear_refs").write_text(_FORGET_PEAK, encoding="ascii")
 
     def measurements(self) -> dict[str, Any]:
@@ -37,7 +37,7 @@ class HostileServed(Served):
             "leader_changes": counters.leader_changes,
             "term": self._node.status().term,
             "lag": counters.loop_lag_max,
-            # As docs/advanced/permissions.md calls the metrics that these are.
+            # The prefixes are those that docs/advanced/permissions.md uses for these metrics.
             "refused": {
                 **{f"T {reason}": count for reason, count in counters.transport_dropped.items()},
                 **{f"M {reason}": count for reason, count in counters.frames_dropped.items()},
@@ -47,7 +47,7 @@ class HostileServed(Served):
 
 
 class Honest:
-    """A client that writes all the while, at a steady pace, from several threads."""
+    """A legitimate client that writes at a steady rate from several threads."""
 
     def __init__(self, client: coord.Client) -> None:
         self._client = client
@@ -67,12 +67,12 @@ class Honest:
                 self._client.config.put(self._client.name, number, timeout=120.0)
             except coord.CoordError as error:
                 self._errors.append(f"{type(error).__name__}: {error}")
-            # From when it was due, so that one that is late does not hide those behind it.
+            # Measure from the due time, so that a slow write does not hide the delay of later writes.
             self._took.append(clock() - due)
             due += every
 
     def taken(self) -> dict[str, Any]:
-        """Seconds that each write took since this was last asked, and what went wrong."""
+        """Return the writes' durations in seconds and their errors, since the previous call."""
         took, self._took = self._took, []
         errors, self._errors = self._errors, []
         return {"took": took, "errors": errors}

@@ -53,7 +53,7 @@ def test_a_group_under_attack(attacked_group: AttackedGroup, attacks: dict[str, 
     assert attacked_group.leader() is leader
     assert outcome.leader_changes == 0
     assert outcome.errors == []
-    assert outcome.growth < len(attacks) * GROWTH_MAX, "all of them at once"
+    assert outcome.growth < len(attacks) * GROWTH_MAX, "memory grew by more than the combined limit of all attacks"
     assert {reason for reason in attacks.values() if not outcome.refused[reason]} == set()
     for member in attacked_group.alive:
         assert member.call("put", key="after", value=member.name) > 0

@@ -25,22 +25,22 @@ from real.campaigns.locks.record import read_records
 from real.campaigns.locks.truth import replay
 from real.campaigns.measuring import percentile
 
-#: A grant may take so much longer than ttl and lock-delay: an election, and what comes before and after it.
+#: Seconds that a grant may take beyond the TTL and the lock-delay, to allow for an election and its overhead.
 ALLOWED_SECONDS = 2.0
-#: For more processes than the machine has processors, a little more patience with each other.
+#: Longer timeouts, for groups with more processes than the machine has cores.
 CROWDED: dict[str, Any] = {**QUICK, "heartbeat": 0.1, "election_timeout": (0.6, 1.2), "session_ttl": 3.0}
 
-#: Does one fault, and waits until that is over.
+#: Injects one fault, and waits until it is over.
 Act = Callable[[LockHarness, random.Random], None]
 
 
 @dataclass(slots=True, frozen=True)
 class Campaign:
-    """What is repeated with one group."""
+    """The settings of a series of faults on one group."""
 
     name: str
     members: str
-    #: Contenders in each member; the rest of the members only take part.
+    #: The number of contending threads in each member. Other members only replicate.
     threads: dict[str, int]
     kinds: tuple[str, ...]
     faults: int
@@ -48,15 +48,15 @@ class Campaign:
     network: str = "plain"
     lock_delay: float | None = 0.5
     volatile: bool = False
-    #: False: they write without asking the guard.
+    #: If False, contenders write without checking the fencing token.
     guarded: bool = True
     options: dict[str, Any] = field(default_factory=lambda: QUICK)
-    #: Seconds for which a holder is stopped at least.
+    #: The minimum time for which a holder is paused, in seconds.
     stop: float = 0.0
 
     @property
     def bound(self) -> float:
-        """Seconds that nobody may have to wait longer for a lock that is free."""
+        """The longest acceptable wait for a free lock, in seconds."""
         ttl = coord.Options(**self.options).session_ttl
         return ttl + (ttl if self.lock_delay is None else self.lock_delay) + ALLOWED_SECONDS
 
@@ -66,7 +66,7 @@ class Campaign:
 
 
 def kill_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
-    """It is started again when others have got the lock, which takes its whole ttl and lock-delay."""
+    """Kill the holder, and restart it after another member has the lock, which takes the TTL and the lock-delay."""
     name, token = harness.worker()
     fault = harness.begin_fault("kill holder", name, token)
     harness.kill(name)
@@ -77,7 +77,7 @@ def kill_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) ->
 
 
 def restart_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
-    """It is started again at once: its next process ends the session of the one that is dead."""
+    """Kill the holder and restart it immediately. The new process ends the dead process's session."""
     name, token = harness.worker()
     fault = harness.begin_fault("kill holder, restart at once", name, token)
     harness.kill(name)
@@ -91,7 +91,7 @@ def stop_holder(harness: LockHarness, campaign: Campaign, rng: random.Random) ->
     harness.pause(name)
     harness.hold(campaign.stop)
     harness.until_outlived(fault)
-    # Before it goes on, so that whatever it does then comes after this.
+    # Record the end before resuming, so that all of the holder's later actions have later timestamps.
     harness.end_fault(fault)
     harness.resume(name)
     harness.end_work(fault)
@@ -117,7 +117,7 @@ def kill_leader(harness: LockHarness, campaign: Campaign, rng: random.Random) ->
 
 
 def stop_leader(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
-    """Beyond the election timeout; perhaps beyond its ttl."""
+    """Pause the leader for a random time, which may exceed the election timeout and its session's TTL."""
     name = harness.leads()
     fault = harness.begin_fault("stop leader", name)
     harness.pause(name)
@@ -146,7 +146,7 @@ def kill_waiter(harness: LockHarness, campaign: Campaign, rng: random.Random) ->
 
 def transfer(harness: LockHarness, campaign: Campaign, rng: random.Random) -> None:
     fault = harness.begin_fault("transfer leadership", harness.leads())
-    # Somebody else may have come to lead meanwhile.
+    # The leader may have changed in the meantime.
     with contextlib.suppress(coord.Unavailable):
         harness[fault.member].call("transfer", to=None, timeout=5.0)
     harness.end_fault(fault)
@@ -171,7 +171,7 @@ KINDS: dict[str, Callable[[LockHarness, Campaign, random.Random], None]] = {
 
 @dataclass(slots=True)
 class Row:
-    """What came of one campaign."""
+    """The result of one campaign."""
 
     campaign: Campaign
     seconds: float
@@ -179,16 +179,16 @@ class Row:
     checked: dict[str, int]
     waits: list[Wait]
     told: list[float]
-    #: From SIGCONT, and from the mending of the network, until a holder was told that it had lost.
+    #: Seconds from SIGCONT, or from the end of a partition, until a holder was notified of its loss.
     told_stopped: list[float]
     told_cut: list[float]
     entries: int
-    #: Faults that hit a hold at work, and holds that ended so.
+    #: The number of faults that hit a working holder and made it lose the lock.
     hit: int
 
     @property
     def after_faults(self) -> list[Wait]:
-        """Those for a lock whose holder had not released it."""
+        """The waits for a lock whose previous holder did not release it."""
         return [wait for wait in self.waits if wait.why not in ("released", "given up")]
 
     @property
@@ -197,7 +197,7 @@ class Row:
 
     @property
     def unexplained(self) -> list[Wait]:
-        """Holders that lost the lock though nothing had been done to them."""
+        """The waits after a holder lost the lock although no fault affected it."""
         return [wait for wait in self.waits if not wait.why]
 
     def cells(self) -> list[str]:
@@ -229,7 +229,7 @@ HEAD = [
 
 
 def run(campaign: Campaign, directory: Path) -> Row:
-    """Run it on what is permitted. Raises AssertionError at the first thing that must not be."""
+    """Run a campaign on a permitted network. Raises AssertionError at the first violation."""
     began, rng = time.monotonic(), random.Random(f"{campaign.name} {campaign.seed}")
     harness = LockHarness(
         directory,
@@ -241,7 +241,7 @@ def run(campaign: Campaign, directory: Path) -> Row:
         guarded=campaign.guarded,
         **campaign.options,
     )
-    # Each kind as often as any other, in any order.
+    # Use all kinds equally often, in random order.
     kinds = [campaign.kinds[number % len(campaign.kinds)] for number in range(campaign.faults)]
     rng.shuffle(kinds)
     with harness:
@@ -289,7 +289,7 @@ def check_outcome(
 
 
 def campaigns(full: bool) -> list[Campaign]:
-    """Those that run every time, or all."""
+    """Return all campaigns if `full` is set, and otherwise only the short one."""
     if not full:
         return _QUICK
     return _FULL
@@ -299,7 +299,7 @@ _HOLDER = ("kill holder", "restart holder", "stop holder", "cut holder")
 _OTHERS = ("kill leader", "stop leader", "cut leader", "kill waiter", "transfer")
 _THREE: dict[str, Any] = {"members": "abc", "threads": {"a": 3, "b": 3, "c": 2}}
 _FIVE: dict[str, Any] = {"members": "abcde", "threads": {"a": 2, "b": 2, "c": 2, "d": 1, "e": 1}}
-#: The ninth does not contend: its log and its clock are there from the beginning to the end.
+#: The ninth member does not contend, so its log and its timestamps cover the whole run.
 _NINE: dict[str, Any] = {"members": "abcdefghi", "threads": dict.fromkeys("abcdefgh", 1), "options": CROWDED}
 _LEADER = ("kill leader", "kill leader", "kill holder", "stop holder", "restart holder", "kill waiter", "transfer")
 
@@ -314,12 +314,12 @@ _QUICK = [
         **_THREE,
     ),
 ]
-#: The judge has to find something to say about this one.
+#: The checker must find a violation in this campaign.
 UNGUARDED = Campaign("3 processes, unguarded", kinds=("stop holder",), faults=1, guarded=False, **_THREE)
 
 
 def _series(count: int, name: str, **what: Any) -> list[Campaign]:
-    """The same with other seeds: each short enough for a test that may not hang."""
+    """Return `count` campaigns that differ only in their seed, each short enough for a test's time limit."""
     return [Campaign(f"{name}, {seed} of {count}", seed=seed, **what) for seed in range(1, count + 1)]
 
 

@@ -20,7 +20,7 @@ from real.campaigns.locks.truth import Grant, Truth
 
 @dataclass(slots=True)
 class Written:
-    """One change of the file: a row, in the order in which they were committed."""
+    """One write to the shared file. Writes are listed in commit order."""
 
     token: int
     contender: str
@@ -41,7 +41,7 @@ def read_file(path: str) -> File:
 
 
 def check_all(truth: Truth, file: File, records: Records, faults: list[Fault]) -> dict[str, int]:
-    """Every check; how much each looked at."""
+    """Run every check, and return the number of items that each covered."""
     return {
         "holds": check_order(truth),
         "writes": check_file(truth, file, records),
@@ -53,12 +53,12 @@ def check_all(truth: Truth, file: File, records: Records, faults: list[Fault]) -
 
 
 def check_replayed(truth: Truth, state_hash: str) -> None:
-    """The log applied again makes the state that the members have."""
-    assert truth.state_hash == state_hash, f"the log makes {truth.state_hash}, and the members have {state_hash}"
+    """Check that replaying the log produces the members' state."""
+    assert truth.state_hash == state_hash, f"the log replays to {truth.state_hash}, and the members have {state_hash}"
 
 
 def check_order(truth: Truth) -> int:
-    """In the order of the log one hold ends before the next begins, and tokens rise."""
+    """Check that, in log order, each hold ends before the next starts, and tokens increase."""
     assert truth.most <= 1, f"{truth.most} held the lock at once"
     for earlier, later in pairwise(truth.grants):
         assert 0 < earlier.gone <= later.granted, f"{earlier} overlaps {later}"
@@ -67,7 +67,7 @@ def check_order(truth: Truth) -> int:
 
 
 def check_file(truth: Truth, file: File, records: Records) -> int:
-    """Tokens never go down, each write counts once and sees the one before it, and each has a hold to its name."""
+    """Check that tokens increase, that each write increments the counter once, and that each belongs to a hold."""
     by_token = {grant.token: grant for grant in truth.grants}
     newest, noted = 0, {held.token: held for held in records.holds.values()}
     for place, write in enumerate(file.writes, 1):
@@ -75,11 +75,11 @@ def check_file(truth: Truth, file: File, records: Records) -> int:
         newest = write.token
         assert write.counter == place, f"write {place} made the counter {write.counter}: one was lost"
         assert write.token in by_token, f"write {place} has token {write.token}, which nobody was granted"
-        assert write.token in noted, f"write {place} has token {write.token}, which no contender was told of"
+        assert write.token in noted, f"write {place} has token {write.token}, which no contender recorded"
         held = noted[write.token]
         assert f"{held.member} {held.contender}" == write.contender, f"write {place} is not of {held}"
-        # "": killed between the commit and the note of it.
-        assert held.write in ("written", ""), f"{held} noted something else than write {place}"
+        # "" means that the process was killed after the commit, but before it recorded the write.
+        assert held.write in ("written", ""), f"the record of {held} contradicts write {place}"
     assert file.counter == len(file.writes), f"the counter is {file.counter} after {len(file.writes)} writes"
     written = {write.token for write in file.writes}
     for held in noted.values():
@@ -88,19 +88,19 @@ def check_file(truth: Truth, file: File, records: Records) -> int:
 
 
 def check_refusals(truth: Truth, records: Records) -> int:
-    """Whoever was refused had lost its hold before whoever it was refused for had got one."""
+    """Check that each rejected writer had lost its hold before the newer token was granted."""
     by_token = {grant.token: grant for grant in truth.grants}
     refused = [held for held in records.holds.values() if held.write == "stale"]
     for held in refused:
         own, other = by_token[held.token], by_token.get(held.newest)
         assert other is not None, f"{held} was refused for token {held.newest}, which nobody was granted"
-        assert own.gone and own.gone <= other.granted, f"{held} was refused for {other} while it held"
+        assert own.gone and own.gone <= other.granted, f"{held} was fenced off by {other} while it held the lock"
         assert held.release != "ok", f"{held} had lost its hold, and was told that it was released"
     return len(refused)
 
 
 def check_records(truth: Truth, records: Records) -> int:
-    """What contenders were told of their holds is what the log says."""
+    """Check that the holds that contenders recorded match the log."""
     granted = {grant.request: grant for grant in truth.grants}
     for request, held in records.holds.items():
         grant = granted.get(request)
@@ -112,7 +112,7 @@ def check_records(truth: Truth, records: Records) -> int:
 
 
 def check_looks(truth: Truth, records: Records) -> int:
-    """Nobody who was told that it holds was so after another was granted the lock."""
+    """Check that `held()` was never true after the lock had been granted to the next holder."""
     checked = 0
     for earlier, later in pairwise(truth.grants):
         held = records.holds.get(earlier.request)
@@ -129,8 +129,11 @@ def check_looks(truth: Truth, records: Records) -> int:
 
 
 def check_stopped(records: Records, faults: Iterable[Fault]) -> int:
-    """A holder that was stopped until others had got the lock finds at once, by the first look, that it holds no more,
-    and then that it is lost; and its write is refused."""
+    """Check the holders that were paused until another contender got the lock.
+
+    After such a holder resumes, `held()` must be false from the first call, `lost` must be set, and its release must
+    raise NotHeld.
+    """
     checked = 0
     by_token = {held.token: held for held in records.holds.values()}
     for fault in faults:
@@ -139,35 +142,35 @@ def check_stopped(records: Records, faults: Iterable[Fault]) -> int:
             continue
         after = [good for at, good in held.looks if at >= fault.ended]
         if not after or (held.released is not None and held.released < fault.began):
-            # It was through with its work when the signal came.
+            # The holder had finished its work before the signal arrived.
             continue
         assert not any(after), f"{held} was told that it holds after it had been stopped"
         if held.write == "undone":
-            # The file was somebody else's for too long.
+            # The write timed out, because another process kept the SQLite file locked.
             continue
         assert held.lost is not None, f"{held} was not told that it was lost"
-        assert held.release == "NotHeld", f"{held} released what it had lost, and was told {held.release!r}"
+        assert held.release == "NotHeld", f"releasing the lost {held} gave {held.release!r}, not NotHeld"
         checked += 1
     return checked
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# How long it took.
+# Durations.
 
 
 @dataclass(slots=True)
 class Wait:
-    """From a lock's being free, in the world, to the next grant in the log."""
+    """The time from when the holder stopped using the lock until the next grant in the log."""
 
     seconds: float
-    #: Why its last holder was none any more: a kind of fault, "released", "given up", or "" if nobody knows.
+    #: Why the previous hold ended: a kind of fault, "released", "given up", or "" if the reason is unknown.
     why: str
     earlier: Grant
     later: Grant
 
 
 def find_waits(truth: Truth, records: Records, faults: list[Fault]) -> list[Wait]:
-    """For each grant to somebody who waited: how long nobody had held the lock who could act on it."""
+    """Return, for each grant to a waiter, how long the lock had been without a holder that could use it."""
     waits = []
     for earlier, later in pairwise(truth.grants):
         if not later.asked:
@@ -179,13 +182,13 @@ def find_waits(truth: Truth, records: Records, faults: list[Fault]) -> list[Wait
 
 
 def _freed(grant: Grant, records: Records, faults: list[Fault]) -> tuple[float, str]:
-    """When its holder let go, or could not act on it any more."""
+    """Return when and why the holder released the lock, or became unable to use it."""
     began, gone = records.time_of(grant.granted), records.time_of(grant.gone)
     held = records.holds.get(grant.request)
     released = held.released if held is not None else None
     own = [fault for fault in faults if fault.member == grant.owner and not fault.kind.startswith("transfer")]
     if held is not None and released is not None and held.release == "ok":
-        # Cut off, it goes on being released in the background, or runs out.
+        # During a partition, the release is retried in the background, or the hold expires.
         during = [fault for fault in own if fault.began <= released < fault.ended]
         return released, f"{during[-1].kind}, released meanwhile" if during else "released"
     covering = [fault for fault in own if fault.began < gone and began < fault.ended]
@@ -194,13 +197,13 @@ def _freed(grant: Grant, records: Records, faults: list[Fault]) -> tuple[float, 
         free = max(began, last.began)
         return (released, "released") if released is not None and released < free else (free, last.kind)
     if held is None:
-        # Its acquire had come to its timeout, and was taken back.
+        # The acquire had timed out, and was withdrawn.
         return gone, "given up"
     return (released, "released") if released is not None and released < gone else (gone, "")
 
 
 def find_told(records: Records, truth: Truth, faults: list[Fault]) -> list[float]:
-    """For each hold whose member was well: from the grant in the log until its contender was told."""
+    """Return the delays from a grant in the log until `acquire` returned, for members without a fault."""
     told = []
     for grant in truth.grants:
         held = records.holds.get(grant.request)
@@ -213,7 +216,7 @@ def find_told(records: Records, truth: Truth, faults: list[Fault]) -> list[float
 
 
 def find_lost(records: Records, faults: list[Fault], kind: str) -> list[float]:
-    """For each holder that lost its hold to a fault of this kind: from the end of the fault until it was told."""
+    """Return the delays from the end of each fault of this kind until the holder was notified of its loss."""
     by_token = {held.token: held for held in records.holds.values()}
     found: list[float] = []
     for fault in faults:

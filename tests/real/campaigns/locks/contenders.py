@@ -21,22 +21,22 @@ from real.campaigns.faults.record import Recorder
 
 LOCK = "shared/file"
 RESOURCE = "counter"
-#: Seconds of a hold's work, of most and of some: those are long enough to be found at it.
+#: Seconds of work per hold. A share of the holds is slow enough for a fault to catch the holder at work.
 QUICK_WORK = (0.001, 0.02)
 SLOW_WORK = (0.3, 0.6)
 SLOW_SHARE = 0.4
 #: Seconds between two holds of one contender.
 REST = (0.0, 0.1)
-#: How often, while it works, it looks whether it holds.
+#: Seconds between a working holder's calls to `held()`.
 LOOK_SECONDS = 0.05
-#: Some do not wait for ever.
+#: The timeouts of `acquire`, where -1 waits forever.
 TIMEOUTS = (-1.0, -1.0, -1.0, 2.0, 0.3)
-#: Seconds until a hold that does not stand must be known to be lost, the network being well.
+#: On a healthy network, an invalid hold must be reported as lost within this many seconds.
 LOST_SECONDS = 40.0
 
 
 def create(path: str) -> None:
-    """The shared file. Whoever dies in the middle of a transaction leaves one that the next rolls back."""
+    """Create the shared file. If a process dies during a transaction, the next connection rolls it back."""
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("PRAGMA journal_mode=WAL")
         database.execute("CREATE TABLE counter (value INTEGER NOT NULL)")
@@ -48,7 +48,7 @@ def create(path: str) -> None:
 
 
 class Contenders:
-    """Those of one member."""
+    """The contending threads of one member."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Contenders:
         lock_delay: float | None,
         guarded: bool,
     ) -> None:
-        """`guarded`: False: they write without asking the guard, to see whether that is found out."""
+        """With `guarded=False`, the threads skip the fencing check, which the checker must detect."""
         self._node = node
         self._recorder = recorder
         self._path = path
@@ -69,9 +69,9 @@ class Contenders:
         self._guarded = guarded
         self._ending = threading.Event()
         self._numbers = itertools.count()
-        #: By contender: the token it is at work with, and until when.
+        #: For each working contender, its token and the time at which its work ends.
         self._busy: dict[str, tuple[int, float]] = {}
-        #: Tokens of holds that have come and gone.
+        #: The tokens of finished holds.
         self._over: set[int] = set()
         self.holds = 0
         self._note_steps()
@@ -83,13 +83,13 @@ class Contenders:
             thread.start()
 
     def busy(self) -> tuple[int, float]:
-        """The token of a hold whose contender is at work, and for how many seconds more; zeros if there is none."""
+        """Return a working holder's token and its remaining seconds of work, or zeros if there is none."""
         now = clock()
         found = [(token, until - now) for token, until in list(self._busy.values()) if until > now]
         return max(found, key=lambda one: one[1], default=(0, 0.0))
 
     def linger(self, token: int, seconds: float) -> bool:
-        """Have the one with this token work for so many seconds from now on; False: it is through already."""
+        """Make the holder of `token` work for `seconds` from now. Returns False if it has already finished."""
         for name, (own, until) in list(self._busy.items()):
             if own == token and until > clock():
                 self._busy[name] = own, clock() + seconds
@@ -97,18 +97,18 @@ class Contenders:
         return False
 
     def over(self, token: int) -> bool:
-        """Whether the hold with this token is over, and all there was to note of it is noted."""
+        """Return whether the hold with this token has ended and is fully recorded."""
         return token in self._over
 
     def stop(self, timeout: float) -> None:
-        """Let each end what it is at."""
+        """Wait for each thread to finish its current attempt and exit."""
         self._ending.set()
         for thread in self._threads:
             thread.join(timeout)
             assert not thread.is_alive(), f"{thread.name} hangs"
 
     def _note_steps(self) -> None:
-        """Record when each entry was applied here, before anybody is told of what it did."""
+        """Record when this member applies each entry, before it notifies any waiter."""
         replica = self._node._caller.running_loop().engine
         requests, publish, noted = replica.requests, replica.requests.publish, 0
 
@@ -123,7 +123,7 @@ class Contenders:
 
     def _run(self, name: str, rng: random.Random) -> None:
         with closing(sqlite3.connect(self._path, timeout=60.0, isolation_level=None)) as database:
-            # Processes are killed, not machines.
+            # Only processes crash here, not the machine, so SQLite need not sync.
             database.execute("PRAGMA synchronous=OFF")
             try:
                 while not self._ending.wait(rng.uniform(*REST)):
@@ -146,7 +146,7 @@ class Contenders:
         try:
             sequencer = hold.sequencer.split(":")
         except coord.LockLost:
-            # Before its first use.
+            # The hold was lost before its first use.
             with contextlib.suppress(coord.NotHeld):
                 hold.release()
             return
@@ -173,7 +173,7 @@ class Contenders:
         try:
             database.execute("BEGIN IMMEDIATE")
             if self._guarded:
-                # Before it reads, or one with an older token might write yet.
+                # Check the token before reading. Otherwise, a holder with an older token could still write.
                 guard.check(RESOURCE, token)
             (counter,) = database.execute("SELECT value FROM counter").fetchone()
             database.execute("COMMIT")
@@ -197,7 +197,7 @@ class Contenders:
         except (coord.Unavailable, sqlite3.OperationalError) as error:
             if "locked" not in str(error):
                 raise
-            # Somebody stands still in the middle of a transaction.
+            # Another process is paused in the middle of a transaction.
         finally:
             self._busy.pop(name, None)
             if database.in_transaction:
@@ -210,7 +210,7 @@ class Contenders:
 
     def _release(self, number: int, hold: coord.Hold) -> None:
         deadline = clock() + LOST_SECONDS
-        # Its session may yet come back, with all it held.
+        # The session may still recover, and keep its locks.
         while not hold.held() and not hold.lost.wait(LOOK_SECONDS) and clock() < deadline:
             pass
         if not hold.held():

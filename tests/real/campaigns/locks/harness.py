@@ -16,32 +16,32 @@ from real.campaigns.parent import call_all
 from support.safety import check_states
 from support.waiting import MAX_WAIT
 
-#: No snapshot, so that the log of the whole run is there to be read.
+#: Disable snapshots, so that the whole log is available to the checker.
 WHOLE_LOG = {"snapshot_entries": 1 << 30, "snapshot_bytes": 1 << 40}
-#: Of a hold's work there must be so many seconds left for it to be worth asking for more.
+#: Try to extend a holder's work only if it has at least this many seconds left.
 WORTH_SECONDS = 0.1
-#: For which a hold that is to be hit works on, if it is not told to end: longer than any fault takes.
+#: A holder that a fault targets keeps working for this many seconds, longer than any fault, or until `end_work`.
 AT_WORK_SECONDS = 600.0
 
 
 @dataclass(slots=True)
 class Fault:
-    """What was done to one member, from when to when. A killed process is gone until another is started."""
+    """A fault of one member, with its start and end. A kill lasts until the member has restarted."""
 
     kind: str
     member: str
     began: float
     ended: float = float("inf")
-    #: The token of a hold that was known to be at work when it was done; 0: none was looked for.
+    #: The token of the working holder that the fault targeted, or 0 if it targeted none.
     token: int = 0
-    #: Holds of others were seen, and had read the file, before it ended.
+    #: Whether a later holder had read the file before the fault ended.
     outlived: bool = False
     led: bool = False
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What is left to be judged when all is over."""
+    """The data for the checker at the end of a run."""
 
     batches: list[Batch]
     state_hash: str
@@ -49,7 +49,7 @@ class Outcome:
 
 
 class LockHarness(Harness):
-    """`threads`: contenders by member; those not named only take part."""
+    """`threads` gives the number of contenders in each member. Other members only replicate."""
 
     def __init__(
         self,
@@ -79,10 +79,10 @@ class LockHarness(Harness):
     def __enter__(self) -> LockHarness:
         return self
 
-    # -- Who does what
+    # -- Choosing a target
 
     def worker(self) -> tuple[str, int]:
-        """A member one of whose contenders is in the middle of its work, and stays there; the token."""
+        """Find a working holder and keep it working. Returns its member's name and its token."""
 
         def found() -> tuple[str, int] | None:
             asked = [(member.name, member.ask("busy")) for member in self.alive]
@@ -96,7 +96,7 @@ class LockHarness(Harness):
         return worker
 
     def waiter(self) -> str:
-        """A member that waits for the lock, and does not hold it."""
+        """Return a member that waits for the lock and does not hold it."""
 
         def found() -> str:
             lock = self.alive[0].call("lock")
@@ -107,27 +107,29 @@ class LockHarness(Harness):
         name: str = self.until(found, "a member that waits")
         return name
 
-    # -- What is done
+    # -- Faults
 
     def begin_fault(self, kind: str, member: str, token: int = 0) -> Fault:
-        """Note it before it is done."""
+        """Record the start of a fault. Call this before injecting it."""
         fault = Fault(kind, member, clock(), token=token)
         self.faults.append(fault)
         return fault
 
     def end_fault(self, fault: Fault) -> None:
-        """Note it after it is over."""
+        """Record the end of a fault."""
         fault.ended = clock()
 
     def end_work(self, fault: Fault) -> None:
-        """The holder that was hit goes on with what it was about to do; until it has done that, and knows."""
+        """Let the targeted holder finish its work, and wait until it has recorded the outcome."""
         member = self[fault.member]
         member.call("linger", token=fault.token, seconds=0.0)
         self.until(lambda: member.call("over", token=fault.token), f"an end of {fault}")
 
     def until_outlived(self, fault: Fault) -> None:
-        """Until somebody has got the lock after it and read the file with that, or too much time is over: whoever
-        stands still in the middle of a transaction keeps the file to itself."""
+        """Wait until a later holder has read the file.
+
+        Gives up after `MAX_WAIT`, because a process that is paused during a transaction keeps the file locked.
+        """
         deadline = clock() + MAX_WAIT
         while clock() < deadline:
             if self._newest() > fault.token:
@@ -142,9 +144,9 @@ class LockHarness(Harness):
         return max(int(written), guard.newest(RESOURCE))
 
     def collect_outcome(self, name: str = LOCK) -> Outcome:
-        """End the contenders, let all members come to one index, and collect the log."""
+        """Stop the contenders, wait until the members converge, and collect the log."""
         call_all(self.alive, "end_clients", timeout=3 * HANGS_SECONDS)
-        # Who gave up may yet be granted it, and hand it back.
+        # A contender that timed out may still be granted the lock, and then releases it.
         self.until(lambda: not any(self.alive[0].call("lock", name=name).values()), "nobody has the lock or waits")
         settled = self.settled()
         check_states(settled)

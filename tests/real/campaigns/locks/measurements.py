@@ -19,7 +19,7 @@ from real.campaigns.measuring import percentile
 from real.campaigns.parent import call_all
 from support.member_processes import MemberProcess
 
-#: `acquire(timeout=1)` returns within so many seconds.
+#: The timeout of `acquire`, and the time within which the call should return, in seconds.
 TIMEOUT, PUNCTUAL = 1.0, 1.1
 TRIES, TRIES_AT_A_TIME = 100, 10
 NAME = "measured"
@@ -28,7 +28,7 @@ HEAD = ["measured", "result"]
 
 
 class Results(NamedTuple):
-    """Lines of the table, and the times that somebody may want to judge."""
+    """The rows of the table, and the durations for the caller to assess."""
 
     lines: list[list[str]]
     times: list[float]
@@ -36,7 +36,7 @@ class Results(NamedTuple):
 
 class Measurement(NamedTuple):
     name: str
-    #: Given a group with the default options, and whether it has to be quick.
+    #: Takes a group with the default options, and whether to run the short variant.
     measure: Callable[[LockHarness, bool], Results]
 
 
@@ -48,18 +48,18 @@ def run(one: Measurement, quick: bool, directory: Path) -> list[list[str]]:
 
 @contextlib.contextmanager
 def group(directory: Path) -> Iterator[LockHarness]:
-    """What is measured, all of it if need be."""
+    """Start a group that can be used for one measurement or for all of them."""
     with LockHarness(directory, "plain", "abc", {}, lock_delay=0.0) as harness:
         harness.start(*harness.names)
         yield harness
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What it costs.
+# Costs.
 
 
 def cost(harness: LockHarness, quick: bool) -> Results:
-    """Alone, acquire and release are two entries of the log, and nothing else happens; how long they take."""
+    """Time an uncontended acquire and release, and check that they add exactly two log entries."""
     count, lines = 50 if quick else 1000, []
     leader = harness.leads()
     for name, where in ((leader, "the leader"), (harness.others(leader)[0], "a follower")):
@@ -86,13 +86,13 @@ def _two_entries_each(harness: LockHarness, name: str, count: int) -> list[float
         after = state()
         if after["term"] == before["term"]:
             entries = after["last_index"] - before["last_index"]
-            assert entries == 2 * count, f"{count} times acquire and release were {entries} entries"
+            assert entries == 2 * count, f"{count} cycles of acquire and release added {entries} entries"
             return took
-    raise AssertionError("the group has elected leaders all the time")
+    raise AssertionError("an election interrupted every attempt")
 
 
 def idle(harness: LockHarness, quick: bool) -> Results:
-    """Who waits does nothing: no entries, no more messages and turns than without them, no processor time."""
+    """Check that waiters add no log entries, messages or loop iterations, and measure their CPU time."""
     seconds = 1.0 if quick else 5.0
     leader = harness.leads()
     holder = harness[harness.others(leader)[0]]
@@ -105,12 +105,12 @@ def idle(harness: LockHarness, quick: bool) -> Results:
     during = _counted(harness, seconds)
     holder.call("release_held")
     used = [time for name in harness.names for time in harness[name].call("end_waiting")]
-    # A busy machine does less by the clock, at any time.
+    # A busy machine may run fewer timers in any period, so take the larger of two baselines.
     again = _counted(harness, seconds)
     without = {what: max(count, again[what]) for what, count in without.items()}
     assert during["entries"] == 0, f"{during['entries']} entries while 16 did nothing but wait"
-    # What a leader and two followers do by the clock, with room for a quarter more: 16 that asked once a second would
-    # be 32 messages in one, there and back.
+    # Allow 25 % more than the timers of three members cause. If the 16 waiters polled once a second, they would add 32
+    # messages per second.
     for what in ("frames_sent", "turns"):
         most = without[what] * 1.25 + 10
         assert during[what] <= most, f"{during[what]} {what} while 16 waited for {seconds} s, {without[what]} without"
@@ -124,7 +124,7 @@ def idle(harness: LockHarness, quick: bool) -> Results:
 
 
 def _counted(harness: LockHarness, seconds: float) -> dict[str, int]:
-    """What all members together did in that time, in which they elected nobody."""
+    """Return the members' summed counters for a period of `seconds` without an election."""
     while True:
         term = harness[harness.leads()].call("status")["term"]
         before = [harness[name].call("counters") for name in harness.names]
@@ -136,7 +136,7 @@ def _counted(harness: LockHarness, seconds: float) -> dict[str, int]:
 
 
 def hand_over(harness: LockHarness, quick: bool) -> Results:
-    """16 contenders in 3 processes: each release is the next one's grant, in the same entry."""
+    """With 16 contenders in 3 processes, check that the entry of each release also grants the lock to a waiter."""
     seconds = 1.0 if quick else 10.0
     harness.leads()
     for name, threads in zip(harness.names, (6, 5, 5), strict=True):
@@ -168,7 +168,7 @@ def hand_over(harness: LockHarness, quick: bool) -> Results:
 
 def _tell(what: str, times: list[float]) -> Results:
     late = sum(time > PUNCTUAL for time in times)
-    assert min(times) >= TIMEOUT, f"an acquire gave up after {min(times):.3f} s, before its time"
+    assert min(times) >= TIMEOUT, f"an acquire gave up after {min(times):.3f} s, before its timeout"
     text = f"p50 {percentile(times, 0.5):.3f} s, max {max(times):.3f} s; {late} of {len(times)} after {PUNCTUAL} s"
     return Results([[f"acquire(timeout=1) {what}", text]], times)
 
@@ -183,7 +183,7 @@ def _rounds(quick: bool) -> int:
 
 
 def _nothing_left(harness: LockHarness) -> None:
-    """Those who gave up are in nobody's way."""
+    """Wait until the requests that timed out have left the lock and its queue."""
     idle_lock: dict[str, Any] = {"holders": [], "waiting": []}
     for member in harness.members.values():
         harness.until(partial(_is, member, idle_lock), f"a lock that {member.name} knows to be idle")
@@ -220,7 +220,7 @@ def without_quorum(harness: LockHarness, quick: bool) -> Results:
 
 
 def paused_leader(harness: LockHarness, quick: bool) -> Results:
-    """Which holds it, so that nobody gets it from whoever comes to lead next."""
+    """Pause the leader while it holds the lock, so that the next leader cannot grant it either."""
     times = []
     for _ in range(_rounds(quick)):
         leader = harness.leads()

@@ -40,23 +40,23 @@ class LockServed(Served):
             self._contenders.stop(timeout)
 
     def acknowledged(self) -> int:
-        """Holds of this process that have come and gone."""
+        """Return the number of finished holds in this process."""
         return self._contenders.holds if self._contenders is not None else 0
 
     def busy(self) -> tuple[int, float]:
-        """The token of a hold at work, and seconds for which it will be."""
+        """Return a working holder's token and its remaining seconds of work."""
         return self._contenders.busy() if self._contenders is not None else (0, 0.0)
 
     def linger(self, token: int, seconds: float) -> bool:
-        """Have the hold with this token go on for so many seconds; False: it is through already."""
+        """Make the holder of `token` work for `seconds` from now. Returns False if it has already finished."""
         return self._contenders is not None and self._contenders.linger(token, seconds)
 
     def over(self, token: int) -> bool:
-        """Whether the hold with this token has come and gone."""
+        """Return whether the hold with this token has ended."""
         return self._contenders is not None and self._contenders.over(token)
 
     def lock(self, name: str = LOCK) -> dict[str, Any]:
-        """What this member's copy says of the lock."""
+        """Return the lock's holders and waiters according to this member's replica."""
         info = self._node.lock(name).describe()
         return {
             "holders": [[holder.owner, holder.token] for holder in info.holders],
@@ -68,12 +68,12 @@ class LockServed(Served):
         return {**super().status(), "last_index": status.last_index, "commit_index": status.commit_index}
 
     def dump_log(self, path: str) -> int:
-        """Write every batch of the log up to where it is applied; that index. No snapshot may have been taken."""
+        """Write the applied log to `path`, and return the applied index. The log must not have been compacted."""
         loop = self._node._caller.running_loop()
 
         def copy() -> tuple[list[bytes], int]:
             log, applied = loop.engine.core.log, loop.engine.machine.applied_index
-            assert log.first_index == 1, "the log was cut"
+            assert log.first_index == 1, "the log was compacted"
             return [batch.data for batch in log.between(1, applied)], applied
 
         batches, applied = loop.call(copy, 30.0)
@@ -85,20 +85,20 @@ class LockServed(Served):
     # -- Measuring
 
     def hold(self, name: str) -> int:
-        """Take the lock and keep it; the token."""
+        """Acquire the lock and keep it. Returns the token."""
         hold = self._node.lock(name, lock_delay=0).acquire(timeout=30)
-        assert hold is not None, f"{name} was not to be had"
+        assert hold is not None, f"could not acquire {name}"
         self._hold = hold
         return hold.token
 
     def release_held(self) -> None:
         assert self._hold is not None
-        # If this process stood still for too long it is gone already.
+        # If this process was paused for too long, the hold is already lost.
         with contextlib.suppress(coord.NotHeld):
             self._hold.release()
 
     def try_in_vain(self, name: str, tries: int, timeout: float) -> list[float]:
-        """As many threads ask once, all at the same time; how long each took. None may get it."""
+        """Call `acquire` in `tries` threads simultaneously, and return the durations. Every call must time out."""
         took, problems = [], []
         gate = threading.Barrier(tries)
 
@@ -112,29 +112,29 @@ class LockServed(Served):
                 problems.append(f"granted after {took[-1]:.3f} s")
 
         _together([attempt] * tries)
-        assert not problems, f"{name} was not to be had: {problems}"
+        assert not problems, f"{name} was granted although it should be unavailable: {problems}"
         return took
 
     def cycles(self, name: str, count: int) -> list[float]:
-        """Acquire and release so often, one after the other; seconds that each took."""
+        """Acquire and release the lock `count` times, and return the duration of each cycle in seconds."""
         lock, took = self._node.lock(name), []
         for _ in range(count):
             began = clock()
             hold = lock.acquire(timeout=30)
-            assert hold is not None, f"{name} was not to be had"
+            assert hold is not None, f"could not acquire {name}"
             hold.release()
             took.append(clock() - began)
         return took
 
     def begin_cycles(self, name: str, threads: int) -> None:
-        """So many threads acquire and release it, over and over, until `end_cycles`."""
+        """Start threads that acquire and release the lock until `end_cycles`."""
         self._cycling.clear()
 
         def cycle() -> None:
             lock = self._node.lock(name)
             while not self._cycling.is_set():
                 hold = lock.acquire(timeout=30)
-                assert hold is not None, f"{name} was not to be had"
+                assert hold is not None, f"could not acquire {name}"
                 hold.release()
 
         self._waiting = [threading.Thread(target=cycle, daemon=True) for _ in range(threads)]
@@ -148,7 +148,7 @@ class LockServed(Served):
             assert not thread.is_alive(), "a contender hangs"
 
     def begin_waiting(self, name: str, threads: int) -> None:
-        """So many threads wait for it; then each lets go of it at once."""
+        """Start threads that each wait for the lock, and release it immediately."""
         self._waited = []
 
         def wait() -> None:
@@ -164,7 +164,7 @@ class LockServed(Served):
             thread.start()
 
     def end_waiting(self) -> list[float]:
-        """Processor time of each thread that waited, seconds."""
+        """Wait for the waiting threads to finish, and return each thread's CPU seconds."""
         for thread in self._waiting:
             thread.join(30.0)
             assert not thread.is_alive(), "a waiter hangs"

@@ -13,32 +13,32 @@ from typing import Any
 
 from real.campaigns.faults.record import read_lines
 
-#: A request for a lock, as all members know it: session and number.
+#: Identifies a lock request on all members: the session and the request's number.
 RequestId = tuple[int, int]
 
 
 @dataclass(slots=True)
 class Held:
-    """One hold, as its contender saw it; what it did not live to see is as it was made."""
+    """One hold, as its contender recorded it. Fields keep their defaults if the process was killed first."""
 
     process: str
     contender: str
     request: RequestId
     token: int
-    #: `acquire` was called, and returned.
+    #: When `acquire` was called, and when it returned.
     asked: float
     granted: float
-    #: Each look whether it is held: the time just before it, and what it found.
+    #: For each call to `held()`, the time just before it and its result.
     looks: list[tuple[float, bool]] = field(default_factory=list)
-    #: "" until it has tried; "written", "stale" (refused by the guard), or "undone".
+    #: "" before the attempt, then "written", "stale" (rejected by the guard), or "undone" (the file was locked).
     write: str = ""
-    #: What the counter became, if it was written; the newest token, if it was refused.
+    #: The new counter after a successful write, and the guard's newest token after a rejected write.
     counter: int = 0
     newest: int = 0
-    #: When `on_lost` was told, and when `lost` was seen set.
+    #: When the `on_lost` callback ran, and when the contender saw that `lost` was set.
     told: float | None = None
     lost: float | None = None
-    #: When `release` was called, and what came of it: "ok", or the name of what it raised.
+    #: When `release` was called, and its outcome: "ok", or the name of the exception.
     released: float | None = None
     release: str = ""
     #: When `release` had returned.
@@ -51,12 +51,12 @@ class Held:
 
 @dataclass(slots=True)
 class Records:
-    """Everything noted."""
+    """The records of all processes."""
 
     holds: dict[RequestId, Held] = field(default_factory=dict)
-    #: Acquires that came to nothing: (process, contender, seconds asked for, seconds taken).
+    #: The acquires that timed out: (process, contender, timeout, seconds taken).
     given_up: list[tuple[str, str, float, float]] = field(default_factory=list)
-    #: What a contender did not expect, with its process.
+    #: Unexpected exceptions, each with its process and contender.
     failures: list[str] = field(default_factory=list)
     #: By process: (index applied, time), both rising.
     applied: dict[str, list[tuple[int, float]]] = field(default_factory=dict)
@@ -67,7 +67,7 @@ class Records:
         for steps in self.applied.values():
             place = bisect_left(steps, (index, 0.0))
             if place < len(steps):
-                # A process that starts anew applies again what was long before.
+                # A restarted process applies old entries again, so only the earliest time counts.
                 times.append(steps[place][1])
         return min(times, default=float("inf"))
 

@@ -18,7 +18,7 @@ from real.campaigns.locks.campaign import UNGUARDED, Campaign, campaigns, run
 from real.campaigns.locks.measurements import ALL, group
 
 FULL = os.environ.get("COORD_FAULTS") == "all"
-#: What a machine that others use too may add to a bound in seconds.
+#: Seconds added to each time bound, to allow for a busy machine.
 NOISE_SECONDS = 30.0
 FULL_QUEUE = Path(__file__).parent / "programs/full_queue.py"
 
@@ -27,15 +27,15 @@ FULL_QUEUE = Path(__file__).parent / "programs/full_queue.py"
 @pytest.mark.parametrize("campaign", campaigns(FULL), ids=lambda campaign: campaign.name)
 def test_campaign(campaign: Campaign, tmp_path: Path) -> None:
     row = run(campaign, tmp_path)
-    # A holder that is killed, stopped or cut off loses its hold; nobody else does.
+    # Every holder that is killed, paused or partitioned must lose its hold.
     of_holders = sum(count for kind, count in row.kinds.items() if "holder" in kind)
-    assert row.hit == of_holders, f"of {of_holders} faults of holders only {row.hit} took a hold"
+    assert row.hit == of_holders, f"only {row.hit} of {of_holders} faults on holders ended a hold"
     longest = max(wait.seconds for wait in row.waits)
-    assert longest <= campaign.bound + NOISE_SECONDS, f"somebody waited {longest:.1f} s for a lock that was free"
+    assert longest <= campaign.bound + NOISE_SECONDS, f"a contender waited {longest:.1f} s for a free lock"
     if any("stop holder" in kind or "cut holder" in kind for kind in row.kinds):
-        assert row.checked["refusals"], "nobody came too late, so nothing was refused"
+        assert row.checked["refusals"], "the guard rejected no stale write"
     if any("stop holder" in kind for kind in row.kinds):
-        assert row.checked["stopped"], "no holder was stopped while it was at work"
+        assert row.checked["stopped"], "no holder was paused during its work"
 
 
 @pytest.mark.slow
@@ -46,7 +46,7 @@ def test_a_stale_write_to_an_unguarded_file_is_detected(tmp_path: Path) -> None:
 
 
 def test_measurement(tmp_path: Path) -> None:
-    """One after the other, with one group."""
+    """Run all measurements in sequence on one group."""
     with group(tmp_path) as harness:
         for one in ALL:
             results = one.measure(harness, not FULL)
@@ -56,8 +56,10 @@ def test_measurement(tmp_path: Path) -> None:
 
 
 def test_a_peer_that_dies_while_the_receive_queue_is_full_does_not_abort_the_process() -> None:
-    """As after a SIGSTOP: libzmq has a full queue, its connection ends, and a heartbeat of its own is due. Its
-    assertion would end the whole process."""
+    """A connection ends while libzmq's receive queue is full and a heartbeat is due, as after a SIGSTOP.
+
+    A failed assertion in libzmq would abort the whole process.
+    """
     with subprocess.Popen(
         [sys.executable, FULL_QUEUE, "own", ""], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as own:

@@ -21,7 +21,7 @@ class Grant:
     #: Index of the entry that granted it, and of the one that ended it; 0 while it is held.
     granted: int
     gone: int = 0
-    #: Index of the entry that asked, if it had to wait; 0 if it was granted at once.
+    #: The index of the request's entry if it had to wait, or 0 if it was granted immediately.
     asked: int = 0
 
 
@@ -30,9 +30,9 @@ class Truth:
     """All holds of one lock, in the order of the log."""
 
     grants: list[Grant]
-    #: Of the whole state at the end, as a member tells it.
+    #: The hash of the final state, in the format that a member reports.
     state_hash: str
-    #: The most that ever held it at a time.
+    #: The largest number of simultaneous holders.
     most: int
     entries: int
 
@@ -55,7 +55,7 @@ def replay(batches: Iterable[Batch], name: str) -> Truth:
                     continue
                 if event.kind == GRANTED:
                     hold = machine.locks.hold(*request)
-                    # Granted and gone within one entry it would be None, and nobody could rely on it.
+                    # The hold would be None if one entry both granted and ended it, which would make the grant useless.
                     assert hold is not None, f"entry {index} grants {request}, and takes it back"
                     held[request] = Grant(request, hold.owner, hold.token, index, asked=queue.get(request, 0))
                     grants.append(held[request])

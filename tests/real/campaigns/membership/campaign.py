@@ -19,9 +19,9 @@ from real.campaigns.membership.service import Gap
 from real.campaigns.parent import call_all
 from support.waiting import MAX_WAIT
 
-#: Many processes on few processors; and a log that is cut short often, so that who joins needs a snapshot.
+#: Timeouts for many processes on few cores. The log is compacted often, so that new members need a snapshot.
 OPTIONS: dict[str, Any] = {**CROWDED, "wal_segment_bytes": 256 << 10, "snapshot_entries": 400}
-#: Clients that write, beside those in the members.
+#: The number of remote clients that write, in addition to the threads in the members.
 CLIENTS = 3
 
 HEAD = ["campaign", "ok / unknown / refused by who was removed", "checks", "longest gap between writes", "s", "notes"]
@@ -40,7 +40,7 @@ class Campaign:
 
 @dataclass(slots=True)
 class Row:
-    """What came of one campaign."""
+    """The result of one campaign."""
 
     name: str
     seconds: float
@@ -62,7 +62,7 @@ class Row:
 
 
 def run(one: Campaign, directory: Path) -> Row:
-    """Run it. Raises AssertionError at the first thing that must not be."""
+    """Run a campaign. Raises AssertionError at the first violation."""
     began = time.monotonic()
     with MembershipHarness(directory, one.members, **one.options) as harness:
         harness.begin(*one.members)
@@ -78,7 +78,7 @@ def run(one: Campaign, directory: Path) -> Row:
 
 
 def finish(one: Campaign, harness: MembershipHarness, began: float) -> Row:
-    """End the load, and hold everything against everything."""
+    """Stop the load, and run all checks on the histories and the final states."""
     call_all(harness.workers.values(), "end_loads", timeout=HANGS_SECONDS)
     recorded, everything = harness.finish()
     everything += [worker.call("everything", timeout=MAX_WAIT) for worker in harness.workers.values()]

@@ -14,11 +14,13 @@ from typing import Any
 def check_guests(
     reports: Sequence[Mapping[str, Any]], holders: Mapping[str, Sequence[Sequence[Any]]], repeats: int
 ) -> Counter[str]:
-    """Nobody but its guest has a lock, with the token it had, and no watch left out a value of the feed. `repeats`: as
-    often it may be that a value came twice, since its write was repeated."""
+    """Check that no client's lock has another holder or token, and that no watch skipped a value of the feed.
+
+    `repeats` is the number of values that may appear twice, because their write was retried.
+    """
     seen: Counter[str] = Counter()
     tokens = [report["token"] for report in reports]
-    assert len(set(tokens)) == len(tokens), "two hold with the same token"
+    assert len(set(tokens)) == len(tokens), "two holders have the same token"
     for report in reports:
         name = report["name"]
         others = [list(holder) for holder in holders[report["lock"]] if list(holder) != [name, report["token"]]]
@@ -33,7 +35,7 @@ def check_guests(
 
 
 def check_counter(value: int, added: Iterable[Mapping[str, int]]) -> int:
-    """Every acknowledged addition counts once; one of unknown outcome once, or not at all; the others never."""
+    """Check that acknowledged increments count once, those with an unknown outcome at most once, and others never."""
     tally: Counter[str] = Counter()
     for one in added:
         tally.update(one)

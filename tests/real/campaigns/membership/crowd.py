@@ -20,11 +20,11 @@ HEAD = [
     *("renewals/s at the leader (messages)", "frames in / out of the leader, per s", "worst lag of a member, ms"),
     *("watch events/s", "meanwhile"),
 ]
-#: All clients of a process are there, or have told what they have, within so many seconds.
+#: Seconds for all clients of a process to connect, or to report their state.
 LONG = 300.0
-#: Keys of the feed; fewer than what is kept for watches that come late.
+#: The number of keys in the feed. It is smaller than the history that is kept for late watches.
 FEED_KEYS = 20
-#: Seconds after a fault for which jeopardy is put down to it.
+#: A session that enters jeopardy within this many seconds of a fault is attributed to that fault.
 AFTER = 30.0
 
 
@@ -35,12 +35,12 @@ class Crowd:
     processes: int
     seconds: float
     kills: int
-    #: From one row of the table to the next.
+    #: Seconds between two rows of the table.
     row_seconds: float
-    #: Of the group and of the clients.
+    #: The options of both the members and the clients.
     options: dict[str, Any] = field(default_factory=dict)
     feed_every: float = 0.5
-    #: In each process, and from one addition to the next.
+    #: The number of incrementing clients in each process, and the seconds between their increments.
     counters: int = 5
     count_every: float = 1.0
     quick: bool = False
@@ -48,7 +48,7 @@ class Crowd:
 
 @dataclass(slots=True)
 class Outcome:
-    """What came of it: rows of the table, and what is told beside them."""
+    """The rows of the table, and the notes to print below it."""
 
     rows: list[list[str]]
     notes: list[str]
@@ -56,7 +56,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class _Sample:
-    """Where all the numbers that rise are."""
+    """The values of all counters at one time."""
 
     at: float
     members: dict[str, tuple[int, float, float, dict[str, Any]]]
@@ -65,7 +65,7 @@ class _Sample:
 
 
 class _Meter:
-    """Makes a row of the table of each stretch of time."""
+    """Produces one row of the table for each interval."""
 
     def __init__(self, harness: MembershipHarness) -> None:
         self._harness = harness
@@ -90,7 +90,7 @@ class _Meter:
         shares, memory, rates = [], [], {}
         for name, (pid, used, size, measurements) in sorted(now.members.items()):
             known = before.members.get(name)
-            # A process that was started meanwhile has counted from nothing.
+            # The counters of a restarted process start from zero.
             same = known is not None and known[0] == pid
             shares.append(f"{name} {100 * (used - (known[1] if same and known else 0.0)) / seconds:.0f}")
             memory.append(f"{name} {size:.0f}")
@@ -119,7 +119,7 @@ _RISING = ("renewals", "renewal_messages", "frames_received", "frames_sent")
 
 
 def _shares(count: int, parts: int) -> Iterator[tuple[int, int]]:
-    """(first, how many) of each part."""
+    """Split `count` items into `parts`, and yield the first index and the size of each part."""
     first = 0
     for part in range(parts):
         size = count // parts + (part < count % parts)
@@ -128,7 +128,7 @@ def _shares(count: int, parts: int) -> Iterator[tuple[int, int]]:
 
 
 def run(crowd: Crowd, directory: Path) -> Outcome:
-    """Raises AssertionError at the first thing that must not be."""
+    """Run the campaign. Raises AssertionError at the first violation."""
     with MembershipHarness(directory, "abc", **crowd.options) as harness:
         harness.start("a", "b", "c")
         harness.leads()
@@ -149,7 +149,7 @@ def run(crowd: Crowd, directory: Path) -> Outcome:
 
 
 def _be(crowd: Crowd, harness: MembershipHarness) -> list[list[str]]:
-    """Let them be for the time given, and kill leaders meanwhile; rows of the table."""
+    """Run the load for the configured time while killing leaders, and return the rows of the table."""
     rows, meter, since = [], _Meter(harness), clock()
     kills = [crowd.seconds * (number + 1) / (crowd.kills + 1) for number in range(crowd.kills)]
     meanwhile: list[str] = []
@@ -175,7 +175,7 @@ def _be(crowd: Crowd, harness: MembershipHarness) -> list[list[str]]:
 
 
 def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[ScriptProcess]) -> list[str]:
-    """End what writes, wait until all have been told everything, and look what they have."""
+    """Stop the writers, wait until all watches have caught up, and check the clients' reports."""
     call_workers = partial(call_all, workers, wait=LONG)
     call_workers("end_crowd", timeout=60.0)
     fed = workers[0].call("fed")
@@ -189,7 +189,7 @@ def _check_outcome(crowd: Crowd, harness: MembershipHarness, workers: list[Scrip
     outcomes = fed["outcomes"]
     seen = checker.check_guests(reports, holders, repeats=outcomes.get("unknown", 0))
     service.check_kept(reports, holders, last)
-    assert seen["guests"] == crowd.clients, f"{seen['guests']} of {crowd.clients} have told what they have"
+    assert seen["guests"] == crowd.clients, f"only {seen['guests']} of {crowd.clients} clients reported"
     counted = checker.check_counter(workers[0].call("counter"), [report["added"] for report in reports])
     gap = service.longest_gap(fed["times"], harness.actions)
     jeopardy = [at for report in reports for state, at in report["changes"] if state == "JEOPARDY"]

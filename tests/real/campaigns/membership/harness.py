@@ -21,16 +21,18 @@ from support.safety import check_states
 from support.waiting import MAX_WAIT
 
 GROUP = "faults"
-#: Of the load in each member, and of each client of the load.
+#: The load settings for each member and each remote client.
 CALM: dict[str, Any] = {"pace": 0.03, "value_bytes": 0, "writers": 1, "readers": 1}
-#: Between two restarts and the like, so that each is a thing of its own.
+#: Seconds between two actions, such as restarts, so that their effects do not overlap.
 PAUSE = 0.3
 
 
 @dataclass(slots=True)
 class Action:
-    """Something that was done to the group, from when to when; `disturbs`: calls under way may come to nothing. What is
-    asked of `member` itself may be refused."""
+    """An action on the group, with its start and end.
+
+    If `disturbs` is set, calls in flight may get an unknown outcome. Calls on `member` itself may be rejected.
+    """
 
     what: str
     began: float
@@ -40,7 +42,7 @@ class Action:
 
 
 class Growing(Plain):
-    """Loopback, with an address for whoever comes."""
+    """A loopback network that allocates an address for each new member."""
 
     def __init__(self, names: str) -> None:
         self.free = free_addresses()
@@ -50,7 +52,7 @@ class Growing(Plain):
             self.admit(name)
 
     def admit(self, name: str) -> str:
-        """A new address for it."""
+        """Allocate and return a new address for the member."""
         self.addresses[name] = next(self.free)
         return self.addresses[name]
 
@@ -62,7 +64,7 @@ class CampaignMember(FaultMember):
     def __init__(self, name: str, network: Growing, directory: Path, options: dict[str, Any]) -> None:
         super().__init__(name, network, directory, options)
         self.script = Path(__file__).with_name("member.py")
-        #: How often its present directory was started on.
+        #: The number of starts on the current data directory.
         self.starts_on_directory = 0
 
     def launch(self) -> None:
@@ -70,13 +72,13 @@ class CampaignMember(FaultMember):
         self.starts_on_directory += 1
 
     def wipe(self) -> None:
-        """Its disk is lost."""
+        """Delete the member's data directory."""
         shutil.rmtree(self.data_dir)
         self.starts_on_directory = 0
 
 
 class MembershipHarness(Harness):
-    """Use it in a `with` statement: at its end nothing is left, whatever happened."""
+    """A group whose membership changes. As a context manager, it ends all its processes on exit."""
 
     network: Growing
     member_type = CampaignMember
@@ -87,9 +89,9 @@ class MembershipHarness(Harness):
         self.clients = dict(CALM)
         self.workers: dict[str, ScriptProcess] = {}
         self.actions: list[Action] = []
-        #: Names of members that were removed: what is asked of those may be refused.
+        #: The names of removed members, which may reject calls.
         self.gone: set[str] = set()
-        #: Of each directory that is no more in use: its member, and how often it was started on.
+        #: For each retired data directory, its member and the number of starts on it.
         self.directory_starts: list[tuple[str, int]] = []
 
     def __enter__(self) -> MembershipHarness:
@@ -106,27 +108,27 @@ class MembershipHarness(Harness):
         return member
 
     def leads(self) -> str:
-        """The leader's name. One that is removed may be named, and not answer as one."""
+        """Return the leader's name. Retries if a removed member is still reported as the leader."""
         while True:
             with contextlib.suppress(coord.IdentityError, coord.ClosedError, MemberGone):
                 return super().leads()
 
-    # -- What is done
+    # -- Actions
 
     @contextlib.contextmanager
     def action(self, what: str, *, disturbs: bool = False, member: str = "") -> Iterator[None]:
-        """Note what is done meanwhile."""
+        """Record the body of the `with` statement as an action."""
         action = Action(what, clock(), disturbs, member)
         self.actions.append(action)
         yield
         action.ended = clock()
 
     def fresh(self) -> str:
-        """A name that no member ever had."""
+        """Return a name that no member has had."""
         return next(name for name in "abcdefgh" if name not in self.network.addresses)
 
     def newcomer(self, name: str) -> CampaignMember:
-        """A member to be, with an address and an empty directory; it is told of all members there ever were."""
+        """Prepare a new member with an address and an empty directory. Its peers are all members not yet removed."""
         if name not in self.network.addresses:
             self.network.admit(name)
         member = CampaignMember(name, self.network, self.directory, self.options)
@@ -141,13 +143,13 @@ class MembershipHarness(Harness):
         return self.network.addresses[name]
 
     def change(self, asked: str, kind: str, name: str, **more: Any) -> None:
-        """Ask one member for a change."""
+        """Request a membership change through the member `asked`."""
         if kind in ("add", "replace"):
             more.setdefault("address", self.address(name))
         self[asked].call("change", kind=kind, name=name, timeout=MAX_WAIT / 2, **more)
 
     def add(self, name: str, asked: str, *, start_first: bool = False) -> None:
-        """Take in a new member, and wait until it votes."""
+        """Add a new member, and wait until it is a voter."""
         self.newcomer(name)
         with self.action(f"add {name}, asked of {asked}"):
             if start_first:
@@ -158,7 +160,7 @@ class MembershipHarness(Harness):
             self.until_votes(name)
 
     def remove(self, name: str, asked: str) -> None:
-        """Have it let go, and wait until its process knows."""
+        """Remove a member, and wait until its process has learned of the removal."""
         leads = self.leads() == name
         with self.action(f"remove {name}{', the leader' if leads else ''}, asked of {asked}", disturbs=True):
             self.gone.add(name)
@@ -168,7 +170,7 @@ class MembershipHarness(Harness):
             self.end_of(name)
 
     def end_of(self, name: str) -> None:
-        """Its process ends, and its clients have been told by then."""
+        """Stop a removed member's clients, and then kill its process."""
         with contextlib.suppress(MemberGone):
             self[name].call("end_clients", timeout=HANGS_SECONDS)
         self.kill(name)
@@ -176,7 +178,7 @@ class MembershipHarness(Harness):
         self.names = self.others(name)
 
     def replace(self, name: str, asked: str = "") -> None:
-        """Its disk is lost with its process; a new one comes under its name, and votes."""
+        """Kill a member, wipe its disk, replace it under the same name, and wait until it is a voter."""
         leads = self.leads() == name
         with self.action(
             f"kill -9 of {name}{', the leader' if leads else ''}, and its disk", disturbs=True, member=name
@@ -191,7 +193,7 @@ class MembershipHarness(Harness):
             self.until_votes(name)
 
     def restart(self, name: str, *, gently: bool) -> None:
-        """Stop it, or kill it, and start it again on its directory."""
+        """Stop or kill a member, and restart it on its directory."""
         leads = self.leads() == name
         how = "stop" if gently else "kill -9"
         with self.action(f"{how} and restart {name}{', the leader' if leads else ''}", disturbs=True, member=name):
@@ -203,7 +205,7 @@ class MembershipHarness(Harness):
             self.progress(name, 3)
 
     def until_votes(self, name: str) -> None:
-        """Until the leader has it as a voter, and it knows."""
+        """Wait until both the leader and the member itself report that it is a voter."""
 
         def votes() -> bool:
             members = self[self.leads()].call("members")
@@ -212,13 +214,13 @@ class MembershipHarness(Harness):
         self.until(votes, f"{name} votes")
 
     def acknowledged(self, names: str) -> int:
-        """Writes by the clients in these members so far."""
+        """Return the total number of acknowledged writes in these members."""
         return sum(self._acknowledged(name) for name in names)
 
     # -- Processes of clients
 
     def worker(self, name: str) -> ScriptProcess:
-        """Start a process for clients; there are none in it yet."""
+        """Start a process for remote clients, initially without any."""
         addresses = list(self.network.addresses.values())
         settings = {"addresses": addresses, "group": GROUP, "options": self.options, "directory": str(self.directory)}
         worker = ScriptProcess(Path(__file__).with_name("worker.py"), name, self.directory, **settings)
@@ -229,24 +231,24 @@ class MembershipHarness(Harness):
     # -- The end
 
     def hashes(self) -> dict[str, str]:
-        """Of each member's state, once all have applied the same; they must agree."""
+        """Wait until the members converge, check that their states match, and return their state hashes."""
         settled = self.settled()
         check_states(settled)
         return {member.name: status["state_hash"] for member, status in zip(self.alive, settled, strict=True)}
 
 
 def usage(pid: int) -> tuple[float, float]:
-    """Processor seconds a process has used, and the MiB of memory it has."""
+    """Return a process's CPU seconds and its resident memory in MiB."""
     return cpu_seconds(pid), resident_bytes(pid) / (1 << 20)
 
 
 def named(error: BaseException) -> str:
-    """An error as a user meets it."""
+    """Format an error as a traceback shows it."""
     return f"{type(error).__name__}: {error}"
 
 
 def error_of(member: MemberProcess, do: str, **arguments: Any) -> str:
-    """What asking this raises there; "" if nothing."""
+    """Make a call in the member's process, and return its error as a string, or "" if it succeeds."""
     try:
         member.call(do, **arguments)
     except (coord.CoordError, MemberGone) as error:

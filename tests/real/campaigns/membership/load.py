@@ -15,12 +15,12 @@ from coord._platform.clock import clock
 from real.campaigns.faults import clients
 from real.campaigns.faults.record import Recorder
 
-#: Seconds a call may take. Nothing that a campaign does keeps a group from serving for so long.
+#: Call timeouts in seconds. No action of a campaign makes the group unavailable for this long.
 LONG_TIMEOUTS = (40.0, 40.0)
 
 
 class Load(clients.Clients):
-    """Writers, readers, a looker and a watch on one coordinator."""
+    """Writers, linearizable and plain readers, and a watch on one coordinator."""
 
     def __init__(self, coordinator: coord.Coordinator, recorder: Recorder, errors: str, **settings: Any) -> None:
         clients.TIMEOUTS = LONG_TIMEOUTS
@@ -52,10 +52,10 @@ class Load(clients.Clients):
 
 
 class ClientLoad(Load):
-    """The same on a `coord.Client`: it has no role, and no snapshot that replaces anything."""
+    """The same load on a `coord.Client`, which has no role and installs no snapshots."""
 
     def _note_resyncs(self) -> None:
-        """A watch that its home cannot go on with ends, and says so."""
+        """Do nothing: a client's watch raises an error if its member cannot continue it."""
 
     def _tell_roles(self) -> None:
-        """None."""
+        """Do nothing: a client has no role."""

@@ -16,7 +16,7 @@ from real.campaigns.membership.load import Load
 
 
 class CampaignServed(FaultyServed):
-    """What a campaign may ask of a member."""
+    """The requests that a campaign can send to a member process."""
 
     def __init__(self, node: coord.Node, disk: FaultyDisk, record: str, process: str) -> None:
         super().__init__(node, disk, record, process)
@@ -32,14 +32,14 @@ class CampaignServed(FaultyServed):
         return {**super().status(), "cluster_id": status.cluster_id, "members": [m.name for m in status.members]}
 
     def members(self) -> dict[str, dict[str, Any]]:
-        """By name, as this member knows them."""
+        """Return the members by name, according to this member."""
         return {
             member.name: {"voter": member.voter, "alive": member.alive, "incarnation": member.incarnation}
             for member in self._node.cluster.members()
         }
 
     def change(self, kind: str, name: str, timeout: float | None = None, **more: Any) -> None:
-        """`cluster.add`, `promote`, `remove` or `replace`."""
+        """Call `cluster.add`, `promote`, `remove` or `replace`, as `kind` selects."""
         getattr(self._node.cluster, kind)(name, timeout=timeout, **more)
 
     def removed(self) -> bool:
@@ -62,7 +62,7 @@ class CampaignServed(FaultyServed):
         }
 
     def holders(self, prefix: str, count: int) -> dict[str, list[Any]]:
-        """Owner and token of each of the locks `prefix`0 and so on, as this member's copy has them."""
+        """Return the owner and token of each of the `count` numbered locks, according to this member's replica."""
         found = {}
         for number in range(count):
             name = f"{prefix}{number}"
@@ -71,7 +71,7 @@ class CampaignServed(FaultyServed):
 
 
 class Renewals:
-    """Counts what a leader is asked to renew: messages, and the sessions in them."""
+    """Counts the renewal messages that a leader receives, and the sessions in them."""
 
     def __init__(self) -> None:
         self.messages = self.sessions = 0

@@ -12,16 +12,15 @@ from real.campaigns.membership.harness import MembershipHarness, error_of
 from support.member_processes import MemberGone
 from support.waiting import MAX_WAIT
 
-#: Beyond any election timeout of these groups.
+#: The length of a pause in seconds, which exceeds every election timeout of these groups.
 STANDSTILL = 2.5
-#: A sync of the disk of a joiner that is slow.
+#: The duration of each sync on a slow joiner's disk, in seconds.
 SLOW_SYNC = 0.25
 WRITES = 10
 
 
 def _asked_and_killed(harness: MembershipHarness, kind: str, name: str, wait: float, **more: Any) -> None:
-    """Ask for a change by way of a follower, kill the leader right after, and see the change through; the killed one is
-    started again."""
+    """Request a change through a follower, kill and restart the leader `wait` seconds later, and finish it."""
     leader = harness.leads()
     asked = next(other for other in harness.others(leader) if other != name)
     if kind in ("add", "replace"):
@@ -39,18 +38,18 @@ def _asked_and_killed(harness: MembershipHarness, kind: str, name: str, wait: fl
         except coord.OutcomeUnknown:
             said = "unknown"
         except MemberGone as error:
-            raise AssertionError(f"{asked} was only asked, and died") from error
+            raise AssertionError(f"{asked} died although it only forwarded the change") from error
         harness.leads()
     members = harness[harness.leads()].call("members")
     made = name not in members if kind == "remove" else name in members
-    assert made or said == "unknown", f"{kind} {name} was said to be made, and is not: {members}"
+    assert made or said == "unknown", f"{kind} {name} reported success, but had no effect: {members}"
     if not made:
         harness.change(harness.leads(), kind, name, **more)
     harness.notes.append(f"{kind} {name}: {said}")
 
 
 def kill_the_leader(harness: MembershipHarness) -> None:
-    """Right after it was asked, again and again: add, remove, replace."""
+    """Kill the leader right after each of a series of add, replace and remove requests."""
     rng = random.Random(5)
     for number in range(3):
         name = "def"[number]
@@ -76,7 +75,7 @@ def kill_the_leader(harness: MembershipHarness) -> None:
 
 
 def stop_the_joiner(harness: MembershipHarness) -> None:
-    """Before it votes, and again once it does. The others go on, and other changes are made meanwhile."""
+    """Pause a joiner before and after it becomes a voter. The others keep serving, and can add another member."""
     harness.newcomer("d")
     with harness.action("add d, which stands still as soon as it has started"):
         harness.change(harness.leads(), "add", "d")
@@ -84,7 +83,7 @@ def stop_the_joiner(harness: MembershipHarness) -> None:
         harness.pause("d")
         harness.progress("abc", WRITES)
         harness.hold(STANDSTILL)
-        assert not harness[harness.leads()].call("members")["d"]["voter"], "it votes, and stands still"
+        assert not harness[harness.leads()].call("members")["d"]["voter"], "the paused joiner became a voter"
     harness.add("e", asked=harness.others(harness.leads() + "d")[0])
     with harness.action("d goes on"):
         harness.resume("d")
@@ -100,7 +99,7 @@ def stop_the_joiner(harness: MembershipHarness) -> None:
 
 
 def slow_joiner(harness: MembershipHarness) -> None:
-    """Its disk takes its time for every sync. It joins all the same, and nobody waits for it."""
+    """A member with slow syncs still joins, and the others do not wait for it."""
     harness.newcomer("d")
     harness["d"].settings["slow"] = SLOW_SYNC
     before = harness.acknowledged("abc")
@@ -114,7 +113,7 @@ def slow_joiner(harness: MembershipHarness) -> None:
 
 
 def remove_the_stopped(harness: MembershipHarness) -> None:
-    """One that stands still, and one that is dead. Neither hears of it; each learns when it comes back."""
+    """Remove a paused member and a dead member. Each learns of its removal when it returns."""
     new = harness.fresh()
     harness.add(new, asked=harness.leads())
     still, dead, *_ = list(harness.others(harness.leads(), new))
@@ -140,7 +139,7 @@ def remove_the_stopped(harness: MembershipHarness) -> None:
             lambda: harness[dead].call("removed") or harness[dead].call("measurements")["refusal"], f"{dead} is told"
         )
         why = error_of(harness[dead], "put", key="k/dead", value="by a removed one", timeout=2.0)
-        assert why.startswith("IdentityError"), f"{dead} was removed, and said: {why or 'ok'}"
+        assert why.startswith("IdentityError"), f"a write on the removed member {dead} gave: {why or 'ok'}"
         harness.notes.append(f"a dead one that comes back: {why}")
         harness.kill(dead)
 

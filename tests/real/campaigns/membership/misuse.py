@@ -24,9 +24,9 @@ from support.member_processes import MemberGone
 from support.waiting import MAX_WAIT
 
 HEAD = ["done", "said", "writes of the group meanwhile", "longest gap, ms"]
-#: Writes that the group must get done while it is misused.
+#: The number of writes that each member must complete during a misuse.
 WRITES = 3
-#: Seconds for which who waits in vain waits.
+#: The timeout, in seconds, of waits that are not expected to succeed.
 IN_VAIN = 1.0
 #: Seconds. Shorter than the time that a partitioned leader takes to step down.
 SHORT_TIMEOUT = 0.3
@@ -34,7 +34,7 @@ SHORT_TIMEOUT = 0.3
 
 @dataclass(slots=True)
 class Case:
-    """One misuse: what was done, what came of it, and when."""
+    """One misuse: the action, its result, and its start and end."""
 
     done: str
     said: str
@@ -52,13 +52,13 @@ class Misuse:
 
     def __init__(self, harness: MembershipHarness, full: bool) -> None:
         self.harness = harness
-        #: Of a follower everything is asked, too, not only the first thing: it asks the leader each time.
+        #: Whether to try every invalid change on a follower too, instead of only the first. Followers forward them all
+        #: to the leader.
         self.full = full
         self.cases: list[Case] = []
 
     def case(self, done: str, expected: str, do: Callable[[], str], *, serving: str = "") -> None:
-        """`do` returns what came of it, which is to match. `serving`: members whose writes go on meanwhile; none: who
-        cares."""
+        """Run `do`, whose result must match `expected`. The members in `serving` must keep completing writes."""
         with self.harness.action(done, disturbs=True):
             said = do()
             if serving:
@@ -72,7 +72,7 @@ class Misuse:
 
 
 def _unknown_peer(harness: MembershipHarness, name: str, directory: str, **settings: Any) -> CampaignMember:
-    """A process that is no member, or claims to be one; not started."""
+    """Prepare, but do not start, a process that is not a member, although it may use a member's name."""
     place = harness.directory / directory
     place.mkdir()
     if name not in harness.network.addresses:
@@ -93,7 +93,7 @@ def _start(member: CampaignMember) -> str:
 
 
 def _write(harness: MembershipHarness, member: CampaignMember) -> str:
-    """What it says if it is asked for a write, once the group has refused it."""
+    """Start the member, wait until the group has rejected it, and return the error of its start or of a write."""
     if said := _start(member):
         return said
     harness.until(lambda: member.call("removed") or member.call("measurements")["refusal"], f"{member.name} is refused")
@@ -120,7 +120,7 @@ def names_that_make_no_sense(misuse: Misuse) -> None:
 
 
 def changes_at_once(misuse: Misuse) -> None:
-    """They are made one after the other; who cannot wait is told what stands in the way."""
+    """Concurrent changes are serialized. A caller that times out gets an error that gives the reason."""
     harness = misuse.harness
 
     def together() -> str:
@@ -266,7 +266,7 @@ def wrong_groups(misuse: Misuse) -> None:
 
 
 def lost_disk(misuse: Misuse) -> None:
-    """Wiped, with the old name; then put right. Then one that was removed, on its old directory."""
+    """Start a wiped member under its old name, and replace it. Then start a removed member on its old directory."""
     harness = misuse.harness
     name = harness.others(harness.leads())[0]
     with harness.action(f"the disk of {name} is lost", disturbs=True, member=name):
@@ -291,7 +291,7 @@ def lost_disk(misuse: Misuse) -> None:
     harness.out.add(goes)
     misuse.case(
         "a removed member, on its old directory",
-        # It may still have been told of a leader, and have asked that, before it heard of its removal.
+        # The member may have forwarded the write to a leader before it learned of its removal.
         r"(IdentityError|OutcomeUnknown): .*(removed|knows no member)",
         lambda: _write(harness, harness[goes]),
         serving=harness.names,
@@ -304,8 +304,10 @@ _LOADED = Campaign("misuse", lambda harness: None, options=OPTIONS)
 
 
 def misuse_all(directory: Path, full: bool = True) -> list[list[str]]:
-    """Every misuse of one group under load; rows of the table. Raises AssertionError at the first that is not named as
-    it should be, or disturbs the group."""
+    """Run every misuse on one group under load, and return the rows of the table.
+
+    Raises AssertionError if a misuse gives the wrong error or disturbs the group.
+    """
     with MembershipHarness(directory, "abc", **OPTIONS) as harness:
         harness.begin("a", "b", "c")
         harness.leads()
@@ -324,12 +326,12 @@ def misuse_all(directory: Path, full: bool = True) -> list[list[str]]:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# A second foundation.
+# A second bootstrap.
 
 
 @contextlib.contextmanager
 def _moved(harness: MembershipHarness, place: Path) -> Iterator[None]:
-    """The members' directories are elsewhere meanwhile; what was in their place goes."""
+    """Move the members' directories to `place`. On exit, restore them over the directories that replaced them."""
     place.mkdir()
     for name in harness.names:
         shutil.move(harness[name].data_dir, place / name)
@@ -340,8 +342,11 @@ def _moved(harness: MembershipHarness, place: Path) -> Iterator[None]:
 
 
 def found_again(directory: Path) -> list[list[str]]:
-    """All members are started once more on empty directories: they found another group of the same name, at the same
-    addresses. Whoever comes from the first one is told; and with their own directories it is all there again."""
+    """Restart all members on empty directories, which bootstraps another group with the same name and addresses.
+
+    Clients and members of the first group must be rejected. With the original directories, the first group and its data
+    must return.
+    """
     rows = []
     with MembershipHarness(directory, "abc", **OPTIONS) as harness:
         harness.start("a", "b", "c")
@@ -355,12 +360,12 @@ def found_again(directory: Path) -> list[list[str]]:
             harness.start("a", "b", "c")
             harness[harness.leads()].call("put", key="kept", value="second", timeout=MAX_WAIT)
             second = harness["a"].call("status")["cluster_id"]
-            assert first != second, "two groups with one number"
+            assert first != second, "the two groups have the same cluster id"
             rows.append(["three members on empty directories, at the old addresses", "another group", "", ""])
 
             def refused() -> str:
                 said = error_of(worker, "write", key="kept", value="by a client of the first", timeout=IN_VAIN)
-                # It may have been sent when the answer was due.
+                # The write may have been in flight at its timeout, so try again.
                 return "" if said.startswith("OutcomeUnknown") else said or "ok"
 
             said = harness.until(refused, "a client of the first is told")
@@ -372,7 +377,7 @@ def found_again(directory: Path) -> list[list[str]]:
             harness[one].settings["data_dir"] = str(kept / one)
             harness.out.add(one)
             said = _write(harness, harness[one])
-            assert said.startswith("IdentityError"), f"of the first, in the second: {said or 'ok'}"
+            assert said.startswith("IdentityError"), f"a write on a member of the first group gave: {said or 'ok'}"
             rows.append(["a member of the first group, among those of the second", said, "", ""])
             harness[harness.leads()].call("put", key="kept", value="second still", timeout=MAX_WAIT)
             harness[one].kill()
@@ -381,7 +386,7 @@ def found_again(directory: Path) -> list[list[str]]:
             harness.kill(*harness.others(one))
         harness.start("a", "b", "c")
         leader = harness[harness.leads()]
-        assert leader.call("status")["cluster_id"] == first, "it is not the first group that came back"
+        assert leader.call("status")["cluster_id"] == first, "the restored group has another cluster id"
         found = leader.call("entry", key="kept", linearizable=True, timeout=MAX_WAIT)
         assert found[0] == "first", f"the first group had 'first', and has {found}"
         error = error_of(worker, "write", key="kept", value="by a client", timeout=MAX_WAIT)

@@ -11,22 +11,25 @@ from real.campaigns.membership.midway import remove_the_stopped
 
 
 def lead(harness: MembershipHarness, name: str) -> None:
-    """Have this member lead."""
+    """Transfer the leadership until this member leads."""
     while harness.leads() != name:
-        # Somebody else may have come to lead meanwhile.
+        # The leader may have changed in the meantime.
         with harness.action(f"leadership handed to {name}", disturbs=True), contextlib.suppress(coord.Unavailable):
             harness[harness.leads()].call("transfer", to=name, timeout=5.0)
 
 
 def restart_all(harness: MembershipHarness, first_gently: bool) -> None:
-    """Each from its disk, stopped and killed by turns."""
+    """Restart each member from its disk, alternating between a clean stop and a kill."""
     for number, name in enumerate(harness.names):
         harness.hold(PAUSE)
         harness.restart(name, gently=first_gently == (number % 2 == 0))
 
 
 def roll(harness: MembershipHarness) -> None:
-    """3 -> 5 -> 3 members; the disks of two are lost, the leader's among them, the third goes as it leads."""
+    """Grow from 3 to 5 members and shrink to 3, replacing every initial member.
+
+    Two lose their disks, one of them while it leads. The third is removed while it leads.
+    """
     restart_all(harness, first_gently=True)
     leader = harness.leads()
     harness.add("d", asked=leader)
@@ -45,7 +48,7 @@ def roll(harness: MembershipHarness) -> None:
 
 
 def roll_shortly(harness: MembershipHarness) -> None:
-    """A new member, the disk of a follower, then the leader goes; and a restart of who came last."""
+    """Add a member, replace a follower's disk, remove the leader, and restart the new member."""
     harness.add("d", asked=harness.others(harness.leads())[0])
     harness.replace(next(name for name in "abc" if name != harness.leads()))
     lead(harness, next(name for name in "abc" if harness[name].starts == 1))
@@ -56,13 +59,13 @@ def roll_shortly(harness: MembershipHarness) -> None:
 
 
 def roll_and_remove(harness: MembershipHarness) -> None:
-    """And who is removed does not hear of it."""
+    """Run `roll_shortly`, and then remove a paused member and a dead member."""
     roll_shortly(harness)
     remove_the_stopped(harness)
 
 
 def _check_restarts(harness: MembershipHarness, least: int) -> str:
-    """Every directory there was has been started on more than once."""
+    """Check that a member started at least `least` times on every data directory. Returns a summary."""
     directory_starts = [
         *harness.directory_starts,
         *((name, harness[name].starts_on_directory) for name in harness.names),

@@ -12,7 +12,7 @@ from typing import Any
 from real.campaigns.faults.record import read_lines
 from real.campaigns.membership.harness import Action
 
-#: Of a member that was removed, or lost its disk: what it is asked has no effect, and it says why.
+#: The errors of a member that was removed or lost its disk. The call has had no effect.
 REFUSALS = ("IdentityError", "ClosedError")
 
 
@@ -20,7 +20,7 @@ REFUSALS = ("IdentityError", "ClosedError")
 class Failure:
     """A write that raised."""
 
-    #: Where it was asked: name of the member or client.
+    #: The name of the member or client that made the call.
     where: str
     error: str
     text: str
@@ -30,7 +30,7 @@ class Failure:
 
 @dataclass(slots=True, frozen=True)
 class Gap:
-    """The longest time without an acknowledged write, and what was done to the group then."""
+    """The longest time without an acknowledged write, and the actions during that time."""
 
     seconds: float = 0.0
     began: float = 0.0
@@ -52,9 +52,11 @@ def read_failures(paths: Iterable[Path]) -> list[Failure]:
 def check_failures(
     failures: Sequence[Failure], actions: Sequence[Action], gone: Iterable[str], elected: Sequence[float] = ()
 ) -> Counter[str]:
-    """Nothing fails but what is unknown because somebody was killed, stopped or removed just then, or another leader
-    was `elected`, as on a busy machine; and what is asked of a member that was removed, or is being stopped. How many
-    of each there were."""
+    """Check that every failed write has a cause, and count the failures by error.
+
+    An unknown outcome must overlap a kill, pause or removal, or an election in `elected`, as happens on a busy machine.
+    Only a member that was removed or is being stopped may reject a write.
+    """
     left, found = set(gone), Counter[str]()
     for failure in failures:
         if failure.error == "OutcomeUnknown":
@@ -70,7 +72,7 @@ def check_failures(
 
 
 def during(began: float, ended: float, actions: Iterable[Action], *, disturbing: bool = False) -> tuple[str, ...]:
-    """What was done to the group in that time."""
+    """Return the descriptions of the actions that overlap this period."""
     return tuple(
         action.what
         for action in actions
@@ -79,14 +81,14 @@ def during(began: float, ended: float, actions: Iterable[Action], *, disturbing:
 
 
 def longest_gap(times: Iterable[float], actions: Sequence[Action]) -> Gap:
-    """`times`: when writes were acknowledged."""
+    """Return the longest gap between the acknowledgement times in `times`."""
     ordered = sorted(times)
     seconds, began = max(((later - earlier, earlier) for earlier, later in pairwise(ordered)), default=(0.0, 0.0))
     return Gap(seconds, began, during(began, began + seconds, actions))
 
 
 def check_kept(reports: Iterable[Mapping[str, Any]], holders: Mapping[str, Sequence[Sequence[Any]]], last: int) -> None:
-    """Each guest has the session and the lock that it had, and its watch has told everything up to `last`."""
+    """Check that each client kept its session and its lock, and that its watch has reached `last`."""
     lost = [report["name"] for report in reports if report["lost"] or not report["held"] or not holders[report["lock"]]]
     assert not lost, f"{len(lost)} lost their locks: {lost[:9]}"
     for report in reports:

@@ -16,7 +16,7 @@ from real.campaigns.membership.crowd import CROWDS, Crowd
 
 FULL = os.environ.get("COORD_FAULTS") == "all"
 CAMPAIGNS = [one for one in (*rolling.CAMPAIGNS, *midway.CAMPAIGNS) if one.quick or FULL]
-#: A test may take no longer.
+#: Longer crowd campaigns do not fit into a test's time limit.
 CROWD_SECONDS = 60.0
 #: By default, `tests/real/member/test_members.py` and the simulation cover membership changes.
 slow_unless_full = (lambda test: test) if FULL else pytest.mark.slow
@@ -27,7 +27,7 @@ slow_unless_full = (lambda test: test) if FULL else pytest.mark.slow
 def test_campaign(one: Campaign, tmp_path: Path) -> None:
     row = run(one, tmp_path)
     assert row.outcomes["ok"], "nothing was written"
-    assert row.checked["changes"] and row.checked["end"], f"something was not looked at: {row.checked}"
+    assert row.checked["changes"] and row.checked["end"], f"a check covered no items: {row.checked}"
 
 
 @slow_unless_full

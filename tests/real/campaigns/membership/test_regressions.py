@@ -20,8 +20,10 @@ from support.waiting import MAX_WAIT
 
 
 def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_then_replicated_to() -> None:
-    """Each heartbeat that it answered while its disk was busy sent another probe, and its answer to the one before no
-    longer counted: never was anything sent ahead, and a learner with such a disk never voted."""
+    """The bug: each heartbeat response during a sync caused a new probe, which invalidated the previous probe.
+
+    The leader never started to pipeline entries, and a learner with such a disk never became a voter.
+    """
     cluster = Cluster("a", "b", "c")
     leader = cluster.elect("a")
     cluster.crash("c")
@@ -30,7 +32,7 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
     cluster.restart("c")
     slow, heartbeat = cluster["c"], leader.core.settings.heartbeat
     slow.hold_disk = True
-    # Each sync takes two and a half heartbeats, and what is written meanwhile waits for the next.
+    # Each sync takes two and a half heartbeats. Entries written during a sync wait for the next sync.
     for number in range(20):
         begun = len(slow.disk.unsynced)
         for _ in range(5):
@@ -43,7 +45,7 @@ def test_a_follower_whose_disk_takes_longer_than_a_heartbeat_is_probed_once_and_
 
 
 def test_a_membership_request_that_times_out_on_the_leader_reports_the_reason() -> None:
-    """It was told that no leader could be asked."""
+    """The bug: the error reported an unreachable leader instead."""
     request = MembershipRequest("add", "d", "ipc://d", False, False, print)
     assert isinstance(_membership_timeout_error(request, None), coord.Unavailable)
     request.reason = "another change is in progress: b leaves"
@@ -65,10 +67,10 @@ def test_a_lost_probe_is_still_sent_again() -> None:
 
 
 def test_logging_does_not_wait_for_the_writer_thread_to_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In a process of many clients all loops stood still behind the one that began it, and sessions were lost."""
+    """The bug: with many clients in a process, all loops stalled behind the start of that thread and lost sessions."""
 
     def never(thread: threading.Thread) -> None:
-        raise AssertionError("a thread was begun, and waited for")
+        raise AssertionError("logging called Thread.start, which waits for the thread")
 
     monkeypatch.setattr(threading.Thread, "start", never)
     Log("coord.test").warning("said")
@@ -76,7 +78,7 @@ def test_logging_does_not_wait_for_the_writer_thread_to_start(monkeypatch: pytes
 
 
 def test_a_client_of_another_group_is_rejected_immediately() -> None:
-    """It was told when its whole timeout was over."""
+    """The bug: the client got the error only after its whole timeout."""
     # A short path: an ipc address has about a hundred bytes.
     with tempfile.TemporaryDirectory(prefix="coord") as directory:
         address = f"ipc://{directory}/a"
@@ -84,4 +86,4 @@ def test_a_client_of_another_group_is_rejected_immediately() -> None:
             began = clock()
             with pytest.raises(coord.IdentityError, match="another"):
                 coord.connect(address, group="another", timeout=10 * MAX_WAIT)
-            assert clock() - began < 5 * MAX_WAIT, "it waited for its timeout"
+            assert clock() - began < 5 * MAX_WAIT, "the client waited for its timeout"

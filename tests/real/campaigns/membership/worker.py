@@ -16,9 +16,9 @@ from real.campaigns.faults.record import Recorder
 from real.campaigns.membership.load import ClientLoad
 from support.member_program import Served
 
-#: What each client of a crowd watches: numbered values of one key.
+#: The prefix that every client of a crowd watches. Its values are consecutive numbers.
 FEED = "feed/"
-#: Started at a time.
+#: The number of clients that start concurrently.
 STARTERS = 8
 COUNTER = "crowd"
 
@@ -29,18 +29,18 @@ class Guest:
     def __init__(self, client: coord.Client, lock: str) -> None:
         self.client = client
         self.lock = lock
-        #: States of its session, and what was told of its lock.
+        #: The session's state changes, and the reasons that `on_lost` reported for the lock.
         self.states: Tally[str] = Tally()
         self.changes: list[tuple[str, float]] = []
         self.lost: list[str] = []
-        #: Values of the feed as they came: first, newest, and what was not the next one.
+        #: The feed's first and latest value, the number of events, and each pair of values that was not consecutive.
         self.first = self.newest = self.events = 0
         self.gaps: list[list[int]] = []
         self.added: Tally[str] = Tally()
         client.session.on_change(self._state)
         self.session = client.session.id
         hold = client.lock(lock).acquire(timeout=60)
-        assert hold is not None, f"{lock} was not to be had"
+        assert hold is not None, f"could not acquire {lock}"
         self.hold, self.token = hold, hold.token
         hold.on_lost(self.lost.append)
         self.watch = client.config.watch(FEED, conflate=False, callback=self._told)
@@ -78,7 +78,7 @@ class Guest:
 
 
 class Crowd:
-    """What may be asked of a process of clients."""
+    """The requests that a campaign can send to a process of clients."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings
@@ -104,7 +104,7 @@ class Crowd:
     # -- As in the fault runs
 
     def begin_loads(self, count: int, **settings: Any) -> None:
-        """So many clients that write, read and watch."""
+        """Start `count` clients that write, read and watch."""
         for number in range(count):
             process = f"{self._settings['name']}.{number}/1"
             record = os.path.join(self._settings["directory"], f"{self._settings['name']}.{number}-001.history")
@@ -113,7 +113,7 @@ class Crowd:
             self._loads.append((client, load, recorder))
 
     def acknowledged(self) -> int:
-        """Writes of the one that has had the fewest."""
+        """Return the smallest number of acknowledged writes among the clients."""
         return min(recorder.acknowledged for _, _, recorder in self._loads)
 
     def homes(self) -> list[str | None]:
@@ -130,7 +130,7 @@ class Crowd:
     # -- A crowd
 
     def begin_crowd(self, first: int, count: int) -> None:
-        """So many clients, each with a lock of its own and a watch."""
+        """Start `count` clients, each with its own lock and a watch."""
 
         def start(number: int) -> Guest:
             return Guest(self._connect(f"guest-{number}"), f"crowd/{number}")
@@ -139,7 +139,7 @@ class Crowd:
             self._guests += pool.map(start, range(first, first + count))
 
     def begin_counting(self, clients: int, every: float) -> None:
-        """So many of them add to one counter, until `end_crowd`."""
+        """Make this number of clients increment one counter, until `end_crowd`."""
         for guest in self._guests[:clients]:
             self._run(lambda guest=guest: self._count(guest, every))
 
@@ -154,7 +154,7 @@ class Crowd:
                 guest.added["ok"] += 1
 
     def begin_feed(self, every: float, size: int) -> None:
-        """One writes what all of them watch: 1, 2, 3, ..., by turns under a few keys."""
+        """Start a client that writes the feed: 1, 2, 3, ..., rotating through `size` keys."""
         client = self._connect("feeder")
         self._run(lambda: self._write_feed(client, every, size))
 
@@ -162,7 +162,7 @@ class Crowd:
         number, due = 0, clock()
         while not self._ending.wait(max(0.0, due - clock())):
             due = max(due + every, clock())
-            # Conditional on nothing, so a repeated write would be told twice: it is not repeated, but asked about.
+            # A retried put could produce two events, so after an unknown outcome, read the key instead of retrying.
             number += 1
             key = f"{FEED}{number % size}"
             try:
@@ -180,11 +180,11 @@ class Crowd:
             self._last = number
 
     def fed(self) -> dict[str, Any]:
-        """What came of the feed: outcomes, and when each write was acknowledged."""
+        """Return the outcomes of the feed's writes, their acknowledgement times, and the last value."""
         return {"outcomes": dict(self._feed), "times": self._fed, "last": self._last}
 
     def newest(self) -> int:
-        """What all of them have been told."""
+        """Return the latest value that every client has received."""
         return min(guest.newest for guest in self._guests)
 
     def events(self) -> int:
@@ -196,7 +196,7 @@ class Crowd:
         thread.start()
 
     def end_crowd(self, timeout: float) -> None:
-        """End what writes. Sessions, locks and watches stay."""
+        """Stop the writers. Sessions, locks and watches remain."""
         self._ending.set()
         for thread in self._threads:
             thread.join(timeout)
@@ -206,7 +206,7 @@ class Crowd:
         return [guest.report() for guest in self._guests]
 
     def write(self, key: str, value: str, timeout: float) -> None:
-        """By the first of them."""
+        """Write through the first client."""
         self._guests[0].client.config.put(key, value, timeout=timeout)
 
     def counter(self) -> int:
@@ -229,7 +229,7 @@ class Crowd:
 
 
 def start(**settings: Any) -> Crowd:
-    # Each client has its sockets.
+    # Each client needs file descriptors for its own sockets.
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return Crowd(settings)

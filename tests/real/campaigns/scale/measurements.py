@@ -28,7 +28,7 @@ Lines = list[tuple[str, str]]
 
 
 class Scale(NamedTuple):
-    """How large it all is."""
+    """The size of the state and of the log."""
 
     keys: int
     #: Entries after the last snapshot, at a restart.
@@ -74,7 +74,7 @@ class Running(ScriptProcess):
         return self.call("measurements")
 
     def until(self, true: Callable[[dict[str, Any]], bool], what: str) -> tuple[dict[str, Any], float]:
-        """Ask for measurements until they are as wanted; returns them and when that was."""
+        """Poll the measurements until they satisfy the condition. Returns them, and the time."""
         deadline = time.perf_counter() + LOAD_TIMEOUT
         while time.perf_counter() < deadline:
             found = self.measurements()
@@ -103,7 +103,7 @@ def ms(seconds: float) -> str:
 
 
 def check_equal(members: list[Running]) -> None:
-    """Their states are the same, once all have applied what there is: entries of the group's own come now and then."""
+    """Check that the states become equal. Polls, because the group occasionally appends entries of its own."""
     deadline = time.perf_counter() + LOAD_TIMEOUT
     while len(hashes := {member.call("hash") for member in members}) > 1:
         assert time.perf_counter() < deadline, f"the members' states differ: {hashes}"
@@ -149,7 +149,7 @@ def state(place: Path, scale: Scale) -> Lines:
     chunks = list(cut.chunks())
     encoding = time.perf_counter() - begun
     machine.apply(machine.applied_index + 1, 1, 1, put_command(scale.keys + 1, "another", b"value"))
-    assert b"".join(cut.chunks()) == b"".join(chunks), "a later command changed what was cut"
+    assert b"".join(cut.chunks()) == b"".join(chunks), "a later command changed the captured snapshot"
     begun = time.perf_counter()
     state = read_state(chunks)
     reading = time.perf_counter() - begun
@@ -157,7 +157,7 @@ def state(place: Path, scale: Scale) -> Lines:
     restored = Machine()
     restored.install(state)
     assert b"".join(restored.capture().chunks()) == b"".join(chunks), (
-        "restored, and cut again, it is not the same bytes"
+        "a snapshot of the restored state has different bytes"
     )
     assert restored.sessions[SESSION].replies.keys() == {scale.keys}
     return [
@@ -173,7 +173,7 @@ def state(place: Path, scale: Scale) -> Lines:
 
 
 def taking(place: Path, scale: Scale) -> Lines:
-    """A group of one takes a snapshot while it is written to."""
+    """A single member takes a snapshot during continuous writes."""
     every = 1_000 if scale.keys > 100_000 else 100
     options = options_of(scale, snapshot_entries=every)
     past = Past(filled(scale.keys), scale.keys)
@@ -205,7 +205,7 @@ def taking(place: Path, scale: Scale) -> Lines:
 
 
 def catching_up(place: Path, scale: Scale) -> Lines:
-    """A member with nothing comes to two that have it all, and its watches hear of everything."""
+    """An empty member catches up with two full members, and its watch receives every key."""
     options = options_of(scale)
     addresses = addresses_of(place, "abc")
     past = Past(filled(scale.keys), scale.keys)
@@ -248,12 +248,12 @@ def catching_up(place: Path, scale: Scale) -> Lines:
 
 
 def serves(last_index: int, found: dict[str, Any]) -> bool:
-    """Its log is applied, and a leader has added to it."""
+    """Return whether the member has applied its log, and a later entry from a leader."""
     return found["applied"] > last_index and found["leader"] is not None
 
 
 def restarting(place: Path, scale: Scale) -> Lines:
-    """Many puts in the log after the last snapshot, of a small state."""
+    """Restart with a small state and many log entries after the last snapshot."""
     lines: Lines = []
     keys = 1000
     options = options_of(scale)

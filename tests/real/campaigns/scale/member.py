@@ -17,11 +17,11 @@ from real.campaigns.scale.seed import key_of, make_node
 
 
 class Member:
-    """What may be asked: each method is one request."""
+    """The member process. Each public method is a request that the parent can send."""
 
     def __init__(self, name: str, directory: str, addresses: dict[str, str], options: coord.Options) -> None:
         self._iterations: list[float] = []
-        #: Of each turn, the thread's own time on a processor: what no other process can lengthen.
+        #: The thread's CPU time for each iteration, which other processes cannot inflate.
         self._work: list[float] = []
         self._collections: list[float] = []
         self._told = 0
@@ -42,7 +42,7 @@ class Member:
         return loop.engine
 
     def _time_iterations(self) -> None:
-        """From where a turn begins to where the loop may sleep: what is in between keeps everybody waiting."""
+        """Time each loop iteration, without the sleep between iterations. All callers wait while an iteration runs."""
         iterate = Loop._iterate
         iterations, work = self._iterations, self._work
 
@@ -68,7 +68,7 @@ class Member:
         gc.callbacks.append(note)
 
     def begin(self) -> None:
-        """Forget what was timed."""
+        """Discard the timings so far."""
         self._iterations.clear()
         self._work.clear()
         self._latencies.clear()
@@ -96,7 +96,7 @@ class Member:
         }
 
     def write(self) -> None:
-        """Put one key after the other, until told to stop."""
+        """Write keys sequentially on a thread, until `stop_writing`."""
         self._stop.clear()
         self._writing = threading.Thread(target=self._write)
         self._writing.start()
@@ -115,7 +115,7 @@ class Member:
         self._writing.join()
 
     def put(self, count: int) -> None:
-        """Put so many keys as fast as it goes."""
+        """Write `count` keys as fast as possible."""
         futures = []
         for number in range(count):
             futures.append(self._node.config.put_async(key_of(number), number))
@@ -127,7 +127,7 @@ class Member:
             future.result(60)
 
     def watch(self) -> None:
-        """Count the changes that are told."""
+        """Start a watch that counts its events."""
 
         def count(event: object) -> None:
             self._told += 1

@@ -23,7 +23,7 @@ from coord._consensus.storage.disk import DiskStorage
 SESSION, TTL = 7, 10**18
 VALUE_BYTES = 128
 GIB = 1 << 30
-#: What the members and the state itself must allow.
+#: The limits that both the members' options and the state machine need.
 STATE_BYTES_MAX, KEYS_MAX = 4 * GIB, 4_000_000
 TERM, TIME = 1, 1
 
@@ -38,7 +38,7 @@ def value_of(number: int) -> bytes:
 
 
 def numbers(keys: int) -> Iterator[int]:
-    """All of them, in an order that has nothing to do with that of the keys."""
+    """Yield the numbers below `keys`, in an order that is unrelated to the keys' sort order."""
     step = next(candidate for candidate in range(7919, 10**6, 2) if _coprime(candidate, keys))
     return ((at * step) % keys for at in range(keys))
 
@@ -64,7 +64,7 @@ def put_command(machine_sequence: int, key: str, value: bytes) -> bytes:
 
 
 def filled(keys: int, each: Callable[[Machine, bytes], None] | None = None) -> Machine:
-    """A machine with so many keys. `each` applies a command, if the way it is done matters."""
+    """Return a state machine with `keys` keys. If `each` is given, it is called to apply each command."""
     machine = new_machine()
     for sequence, number in enumerate(numbers(keys), 1):
         payload = put_command(sequence, key_of(number), value_of(number))
@@ -93,7 +93,7 @@ def puts(first: int, count: int, sequence: int, keys: int, together: int) -> lis
 
 
 class Past:
-    """What happened to a group before it is looked at: a state in a snapshot, and a log after it."""
+    """A group's history before a measurement: a snapshot, and the log after it."""
 
     def __init__(self, machine: Machine, keys: int, *, entries: int = 0, together: int = 1) -> None:
         self._machine = machine
@@ -103,7 +103,7 @@ class Past:
         self.last_index = machine.applied_index + entries
 
     def write(self, name: str, directory: Path, addresses: Mapping[str, str], options: coord.Options) -> None:
-        """Make the data directory of one member that has all of it on disk."""
+        """Create a member's data directory with this snapshot and log."""
         node = make_node(name, directory, addresses, options)
         opened = node._backend._open_directory()
         assert opened is not None
@@ -123,7 +123,7 @@ class Past:
         storage.save_snapshot(meta)
         storage.write(Persist(1, HardState(TERM, ""), meta, None, [], meta.index))
         for seq, batch in enumerate(self._batches, 2):
-            # As if each had come in a turn of its own.
+            # Write each batch as if it had arrived in a separate loop iteration.
             storage.write(Persist(seq, batches=[batch], commit=batch.first - 1))
         storage.sync()
         assert storage.failure is None, storage.failure
@@ -131,7 +131,7 @@ class Past:
 
 
 def make_node(name: str, directory: Path, addresses: Mapping[str, str], options: coord.Options) -> coord.Node:
-    """A member of a group of these, or of one that has no other."""
+    """Return a member of the group in `addresses`, or a standalone member if there is only one address."""
     if len(addresses) == 1:
         return coord.Node(name, data_dir=directory, options=options, registry=None)
     return coord.Node(

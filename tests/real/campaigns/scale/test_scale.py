@@ -26,20 +26,20 @@ def test_measurement(one: Measurement, tmp_path: Path) -> None:
 
 
 def parts(directory: Path) -> dict[int, int]:
-    """The files of a pull: at which byte each begins, and how large it is."""
+    """Return the size of each partial snapshot file, by its starting offset."""
     found = directory.glob("*.part")
     return {int(path.name.split(".")[3]): path.stat().st_size for path in found}
 
 
 def until_it_pulls(directory: Path, beyond: int) -> int:
-    """Wait until a pull that begins or goes on at `beyond` has brought something; where it began."""
+    """Wait until a transfer that starts at or after the offset `beyond` has received data, and return its offset."""
     deadline = time.monotonic() + LOAD_TIMEOUT
     while time.monotonic() < deadline:
         for start, size in parts(directory).items():
             if start >= beyond and size > 4096:
                 return start
         time.sleep(0.01)
-    raise AssertionError(f"no pull is under way: {parts(directory)}")
+    raise AssertionError(f"no snapshot transfer is in progress: {parts(directory)}")
 
 
 @pytest.mark.slow
@@ -57,10 +57,10 @@ def test_a_snapshot_transfer_resumes_after_the_receiver_is_killed(tmp_path: Path
         with Running("c", tmp_path / "c", addresses, options) as first:
             first.wait()
             assert until_it_pulls(tmp_path / "c", 0) == 0
-        assert parts(tmp_path / "c"), "nothing was left of it"
+        assert parts(tmp_path / "c"), "the killed receiver left no partial file"
         second = stack.enter_context(Running("c", tmp_path / "c", addresses, options))
         second.wait()
-        assert until_it_pulls(tmp_path / "c", 1) > 0, "it began again at the beginning"
+        assert until_it_pulls(tmp_path / "c", 1) > 0, "the transfer restarted from the beginning"
         found, _ = second.until(lambda found: found["installed"] > 0, "a snapshot installed")
         assert found["keys"] == keys
         assert parts(tmp_path / "c") == {}

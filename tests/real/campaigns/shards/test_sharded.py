@@ -16,7 +16,7 @@ from real.elastic.loopback import FAST
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more than one loopback address")
 
-#: A busy machine ends no session, which would move more items than expected.
+#: Long timeouts, so that no session expires on a busy machine. An expiry would move more items than expected.
 STEADY = {"session_ttl": 300.0, "default_timeout": 60.0}
 
 

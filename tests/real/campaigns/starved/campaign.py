@@ -17,7 +17,7 @@ _EVERY = 0.02
 
 
 class Load(NamedTuple):
-    """What the leader's host does: see `real.campaigns.starved.host.Host.begin_load`."""
+    """The load of the leader's application. See `real.campaigns.starved.host.Host.begin_load`."""
 
     threads: int
     call: float
@@ -35,7 +35,7 @@ HEAD = ["member on a", "its host", "minutes", "p50", "p99", "leader changes"]
 
 @dataclass(slots=True)
 class Outcome:
-    """Of one mode and load: seconds that writes took while the host was idle, and while it was busy, for each turn."""
+    """The write latencies of one mode and load, in seconds, for each idle phase and each busy phase."""
 
     mode: str
     load: str
@@ -46,7 +46,7 @@ class Outcome:
 
     @property
     def slower(self) -> float:
-        """How many times as long a slow write takes."""
+        """The median ratio of the p99 latency in a busy phase to that in an idle phase."""
         return median(part(busy, 0.99) / part(idle, 0.99) for idle, busy in zip(self.idle, self.busy, strict=True))
 
     def cells(self) -> list[str]:
@@ -60,7 +60,7 @@ class Outcome:
 
 
 def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -> Outcome:
-    """Busy for `seconds` in all, in so many turns."""
+    """Run the load for a total of `seconds`, divided into `turns` busy phases."""
     group = Group(directory)
     for member in group.members.values():
         member.settings["mode"] = mode
@@ -69,7 +69,7 @@ def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -
     with group, coord.connect(list(group.peers.values()), name="writer") as client:
         leader = group.leader()
         term = leader.call("status")["term"]
-        write(client, 1.0)  # what starts is slower
+        write(client, 1.0)  # warm-up
         for _ in range(turns):
             outcome.idle.append(write(client, max(1.0, seconds / turns / 4)))
             leader.call("begin_load", **LOADS[load]._asdict())
@@ -80,7 +80,7 @@ def run(directory: Path, mode: str, load: str, seconds: float, turns: int = 5) -
 
 
 def write(client: coord.Client, seconds: float) -> list[float]:
-    """How long each write took."""
+    """Write for `seconds`, and return the duration of each write."""
     took = []
     until = clock() + seconds
     while (began := clock()) < until:
@@ -91,5 +91,5 @@ def write(client: coord.Client, seconds: float) -> list[float]:
 
 
 def part(times: list[float], share: float) -> float:
-    """The time within which that share of them came."""
+    """Return the percentile `share` of `times`."""
     return sorted(times)[int(share * (len(times) - 1))]

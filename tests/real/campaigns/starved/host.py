@@ -10,7 +10,7 @@ from support.member_program import Served, main
 
 
 class Host(Served):
-    """What a test may ask of it."""
+    """The requests that a test can send to the process."""
 
     def __init__(self, node: coord.Node) -> None:
         super().__init__(node)
@@ -40,7 +40,7 @@ class Host(Served):
                 number = number * 1_103_515_245 % 2_147_483_647
 
     def _hold(self, microseconds: int, pause: float) -> None:
-        # PyDLL, unlike CDLL, keeps the interpreter.
+        # PyDLL, unlike CDLL, holds the GIL.
         sleep = ctypes.PyDLL(None).usleep
         while not self._calm.wait(pause):
             sleep(microseconds)

@@ -11,7 +11,7 @@ import coord
 from coord import errors
 from coord.errors import with_kind
 
-#: Every public error, and what else it is.
+#: Every public error, with its built-in base classes.
 TREE: dict[str, tuple[type[BaseException], ...]] = {
     "Unavailable": (TimeoutError,),
     "OutcomeUnknown": (TimeoutError,),
@@ -47,7 +47,7 @@ GROUPS = {
 }
 
 
-def test_the_tree_is_whole() -> None:
+def test_the_table_lists_every_error() -> None:
     assert {error.__name__ for error in errors.ERRORS} == {"CoordError", *TREE}
     defined = {name for name, value in vars(errors).items() if isinstance(value, type) and value.__module__ == "coord"}
     assert defined == {
@@ -64,7 +64,7 @@ def test_the_tree_is_whole() -> None:
 
 
 @pytest.mark.parametrize("name", TREE)
-def test_each_error_is_what_users_catch(name: str) -> None:
+def test_each_error_has_the_documented_base_classes(name: str) -> None:
     error = getattr(coord, name)
     group = getattr(coord, next((group for group in GROUPS if name in GROUPS[group].split()), "PermanentError"))
     assert error.__bases__ == (group, *TREE[name])
@@ -77,14 +77,14 @@ def test_each_error_is_public_named_and_explained(error: type[coord.CoordError])
     assert error.__name__ in coord.__all__
     assert error.__doc__
     shown = traceback.format_exception_only(error, error("no quorum of 3 members"))
-    if "__str__" in vars(error):  # it makes its message of its fields
+    if "__str__" in vars(error):  # it builds its message from its fields
         assert shown[0].startswith(f"coord.{error.__name__}: ")
         assert "no quorum of 3 members" in shown[0]
     else:
         assert shown == [f"coord.{error.__name__}: no quorum of 3 members\n"]
 
 
-def test_no_error_is_caught_as_another_of_the_tree() -> None:
+def test_no_public_error_is_a_subclass_of_another() -> None:
     for one in errors.ERRORS[1:]:
         assert not [other for other in errors.ERRORS[1:] if one is not other and issubclass(one, other)]
 
@@ -102,9 +102,7 @@ def test_no_error_is_caught_as_another_of_the_tree() -> None:
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_what_an_error_carries_survives_a_process_boundary(
-    error: coord.CoordError, attribute: str, value: object
-) -> None:
+def test_the_attributes_of_an_error_survive_pickling(error: coord.CoordError, attribute: str, value: object) -> None:
     copy = pickle.loads(pickle.dumps(error))
     for kept in (error, copy):
         assert getattr(kept, attribute) == value

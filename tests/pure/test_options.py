@@ -30,7 +30,7 @@ def refused(**settings: Any) -> str:
 
 
 def suggested(text: str) -> dict[str, Any]:
-    """The first `name=value` a text says to use."""
+    """Return the first `name=value` that an error message suggests."""
     found = re.search(r"use (\w+)=(\([^)]*\)|[\d.e+]+)", text)
     assert found, text
     return {found[1]: ast.literal_eval(found[2])}
@@ -46,8 +46,8 @@ def test_the_documented_defaults() -> None:
     assert (ours.max_lock_requests, ours.max_waiters) == (100_000, 1000)
 
 
-def test_the_defaults_of_the_state_are_the_limits_it_begins_with() -> None:
-    """Else every new group would begin by changing them."""
+def test_the_default_options_equal_the_initial_limits_of_the_state() -> None:
+    """Otherwise every new group would start by changing its limits."""
     names = {"lock_requests": "max_lock_requests", "waiters": "max_waiters"}
     for field in fields(Limits):
         name = names.get(field.name, f"max_{field.name}")
@@ -60,7 +60,7 @@ def test_the_defaults_of_the_state_are_the_limits_it_begins_with() -> None:
 def test_the_defaults_keep_the_rules_of_a_session() -> None:
     ours = Options()
     assert ours.keepalive <= ours.session_ttl / 4
-    # A change of leader, with a second to spare, costs no session its peace.
+    # A change of leader, plus one second to spare, does not put a session in jeopardy.
     assert ours.keepalive + ours.election_timeout[1] + 1 <= ours.jeopardy
     assert ours.lease == pytest.approx(9.55)
     assert ours.jeopardy < ours.lease < ours.session_ttl
@@ -95,7 +95,7 @@ def test_a_number_of_another_type_is_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", WHOLE)
-def test_a_fraction_is_no_whole_number(name: str) -> None:
+def test_a_float_is_refused_for_an_integer_option(name: str) -> None:
     assert f"{name}=2.0: expected a whole number" in refused(**{name: 2.0})
 
 
@@ -118,7 +118,7 @@ def test_a_choice_is_one_of_those_offered(name: str, value: object) -> None:
     assert f"{name}={value!r}: expected" in refused(**{name: value})
 
 
-def test_numbers_become_what_the_field_says() -> None:
+def test_numbers_are_converted_to_the_type_of_their_field() -> None:
     ours = Options(election_timeout=[2, 4], session_ttl=10)
     assert ours.election_timeout == (2.0, 4.0)
     assert {type(ours.session_ttl), *map(type, ours.election_timeout)} == {float}
@@ -130,7 +130,7 @@ def test_options_are_frozen() -> None:
         Options().heartbeat = 1.0
 
 
-#: Settings that cannot go together, and both fields the text has to name.
+#: Incompatible settings, and the two fields that the error must name.
 COMBINATIONS: list[tuple[dict[str, Any], str, str]] = [
     ({"heartbeat": 0.5}, "heartbeat", "election_timeout"),
     ({"election_timeout": (0.2, 0.4)}, "election_timeout", "heartbeat"),
@@ -149,7 +149,7 @@ COMBINATIONS: list[tuple[dict[str, Any], str, str]] = [
 
 
 @pytest.mark.parametrize(("settings", "one", "other"), COMBINATIONS, ids=lambda value: str(value))
-def test_a_combination_is_refused_by_both_names_and_a_value_that_works(
+def test_an_invalid_combination_is_refused_with_both_names_and_a_working_value(
     settings: dict[str, Any], one: str, other: str
 ) -> None:
     text = refused(**settings)
@@ -164,13 +164,15 @@ def test_a_member_keeps_its_session_over_an_election_and_a_client_need_not() -> 
         ConfigurationError, match=r"session_ttl=5.0 is less than twice election_timeout\[1\]=3.0"
     ) as caught:
         options.check_member(short)
-    assert suggested(str(caught.value)) == {"session_ttl": 6.0}, "no more than is needed"
+    assert suggested(str(caught.value)) == {"session_ttl": 6.0}, "the suggestion is not the lowest valid value"
     assert options.for_member(short) == replace(short, session_ttl=6.0)
     assert options.for_member(Options()) == Options()
 
 
 @given(heartbeat=st.floats(0.005, 10), shortest=st.floats(0.025, 120), longest=st.floats(0.025, 120))
-def test_following_the_advice_always_leads_to_options(heartbeat: float, shortest: float, longest: float) -> None:
+def test_following_the_suggestions_always_leads_to_valid_options(
+    heartbeat: float, shortest: float, longest: float
+) -> None:
     settings: dict[str, Any] = {"heartbeat": heartbeat, "election_timeout": (shortest, longest)}
     texts: list[str] = []
     while len(texts) < 5:

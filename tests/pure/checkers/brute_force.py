@@ -13,7 +13,7 @@ from coord.testing.history import CONFLICT, FAILED, GET, HOLDER, LOOK, OK, UNKNO
 
 @dataclass(frozen=True)
 class Written:
-    """One write of an order: the revision it must have, and those it may not have."""
+    """One write in a candidate order: the revision that it must have, and the revisions that it must not have."""
 
     exactly: int = 0
     not_at: frozenset[int] = frozenset()
@@ -26,7 +26,7 @@ class Model:
     writes: tuple[Written, ...] = ()
 
     def is_possible(self) -> bool:
-        """Whether there are rising revisions that agree; the least that do leave most room to the next."""
+        """Return whether the writes can have increasing revisions. Picks the lowest, to leave room for later writes."""
         last = 0
         for write in self.writes:
             if write.exactly:
@@ -40,7 +40,7 @@ class Model:
         return True
 
     def at(self, place: int, revision: int) -> Model | None:
-        """Somebody was told that the write at `place` has `revision`."""
+        """Record that a client saw `revision` for the write at `place`. Return None if that is a contradiction."""
         write = self.writes[place]
         if write.exactly not in (0, revision):
             return None
@@ -78,7 +78,7 @@ def _try(left: list[Operation], model: Model) -> bool:
 
 
 def happen(operation: Operation, model: Model) -> list[Model]:
-    """What the world may be once `operation` has happened, as it was answered."""
+    """Return the possible states after `operation`, given the response that it received."""
     if operation.kind == GET:
         return found(operation, model)
     if operation.outcome == CONFLICT:
@@ -139,7 +139,7 @@ def lock_is_possible(operations: list[Operation]) -> bool:
     return _try_lock(wanted, (), None)
 
 
-#: The tokens granted in order, 0 where nobody was told; and who holds the last one.
+#: `grants` has the granted tokens in order, with 0 for a token that no client saw. `holder` holds the last one.
 def _try_lock(left: list[Operation], grants: tuple[int, ...], holder: str | None) -> bool:
     if all(op.outcome == UNKNOWN for op in left):
         return True

@@ -26,7 +26,7 @@ class Shape:
     kinds: tuple[str, ...] = KINDS
     unknown: float = 0.05
     failed: float = 0.05
-    #: How long an operation takes on average, if clients rest for 1.
+    #: The mean duration of an operation. Clients pause for up to 1 between operations.
     takes: float = 1.0
     #: Share of the answers that leave out the revision.
     silent: float = 0.0
@@ -34,11 +34,11 @@ class Shape:
 
 @dataclass
 class Run:
-    """What happened, and what was seen of it."""
+    """The operations that clients recorded, and the changes that really happened."""
 
     operations: list[Operation] = field(default_factory=list)
     changes: list[Change] = field(default_factory=list)
-    #: When what happened, by number of the operation, and at which revision.
+    #: The time and revision at which each write took effect, by operation number.
     points: dict[int, tuple[float, int]] = field(default_factory=dict)
 
     def before(self, key: str, revision: int) -> Change | None:
@@ -51,7 +51,7 @@ class Run:
 
 
 class Group:
-    """A map that changes at one moment, clients that call it, and copies that lag."""
+    """Simulates a linearizable map, its clients, and their lagging local copies."""
 
     def __init__(self, seed: int | str, shape: Shape) -> None:
         self._rng = random.Random(seed)
@@ -193,23 +193,23 @@ def last_found(run: Run, key: str, place: int) -> Found | None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Spoiling.
+# Injecting anomalies.
 
 
 @dataclass
 class Spoiler:
-    """One way to spoil a run. `spoil` says whether it could."""
+    """One way to inject an anomaly into a run. `spoil` returns whether the run had a suitable operation."""
 
     anomaly: str
     spoil: Callable[[Run, random.Random], bool]
-    #: Whether the search, which sees neither copies nor the log nor versions, must find it too.
+    #: Whether the linearizability search must detect it too. The search ignores local copies, the log and versions.
     search: bool = True
-    #: Whether it shows only when the log is given.
+    #: Whether the anomaly can be detected only with the log.
     log: bool = False
 
 
 def spoiled(seed: int, spoiler: Spoiler, shape: Shape) -> Run | None:
-    """A run with that anomaly; None if no run of some twenty had the occasion."""
+    """Return a run with the spoiler's anomaly, or None if none of 20 runs had a suitable operation."""
     for attempt in range(20):
         run = copy.deepcopy(Group(f"{seed}/{attempt}", shape).run())
         if spoiler.spoil(run, random.Random(seed)):
@@ -243,7 +243,7 @@ def stale(run: Run, rng: random.Random) -> bool:
         if known:
             newest = max(op.revision for op in known)
             get.found, get.at = last_found(run, get.key, newest - 1), 0
-            # Not finding it would be right if it is deleted in time.
+            # An absent key would be a correct result if the key was deleted before the read.
             return get.found is not None
     return False
 
@@ -455,7 +455,7 @@ SPOILERS = (
 
 
 def perturb(run: Run, rng: random.Random) -> None:
-    """Change a thing or two; whether what comes out is possible, nobody says."""
+    """Make up to three random changes. The resulting history may or may not be linearizable."""
     wanted, attempts = rng.choice((1, 2, 3)), 0
     while wanted and attempts < 50:
         attempts += 1
@@ -463,7 +463,7 @@ def perturb(run: Run, rng: random.Random) -> None:
 
 
 def _change(run: Run, operation: Operation, rng: random.Random) -> bool:
-    """Whether it could be changed in the way drawn."""
+    """Make a random kind of change to `operation`, and return whether that kind applied to it."""
     told = [op.found for op in run.operations if isinstance(op.found, Found)]
     others = [found for found in (*told, None) if found != operation.found]
     kind = rng.choice(("found", "found", "found", "revision", "requires", "fate", "existed", "value"))

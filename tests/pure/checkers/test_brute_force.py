@@ -20,7 +20,7 @@ from pure.checkers.generate import Group, Run, Shape, perturb
 from support.register_model import RegisterModel
 
 HISTORIES = int(os.environ.get("COORD_CHECKER_HISTORIES", "150"))
-#: Each asks for one kind of trouble.
+#: Each shape exercises a different difficulty.
 SHAPES = {
     "revisions": Shape(8, clients=3, keys=1, kinds=("put", "get", "get", "compare_and_set", "delete"), unknown=0),
     "unknown": Shape(7, clients=4, keys=1, kinds=("put", "get", "get", "compare_and_set", "delete"), unknown=0.4),
@@ -30,12 +30,13 @@ SHAPES = {
     ),
     "transactions": Shape(7, clients=3, keys=2, kinds=("transaction", "put", "get", "get"), unknown=0.2),
 }
-#: Where the search does not follow every consequence of a revision: what it refuses is impossible, not the reverse.
+#: Shapes for which the search is incomplete: every history that it rejects is impossible, but it may accept an
+#: impossible one.
 ONE_WAY = {"transactions"}
 
 
 def small(seed: str, shape: Shape) -> Run:
-    """Close together, so that much may have happened in any order; and mostly not as it should be."""
+    """Return a short history with many concurrent operations. Nine in ten are changed at random."""
     rng = random.Random(seed)
     run = Group(seed, shape).run()
     run.operations = [op for op in run.operations if op.kind != "look"]
@@ -55,16 +56,18 @@ def test_the_search_agrees_with_trying_every_order(name: str) -> None:
         operations = small(f"{name} {seed}", SHAPES[name]).operations
         possible, judgement = is_possible(operations), check_config(operations)
         verdicts[possible] += 1
-        assert judgement.verdict != UNDECIDED, "too hard, at this size?"
+        assert judgement.verdict != UNDECIDED, "the search gave up on a small history"
         found = judgement.verdict == LINEARIZABLE
         if name not in ONE_WAY:
             assert found == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
         else:
-            assert found >= possible, f"seed {seed}: possible, and it was said: {judgement}\n{text(operations)}"
+            assert found >= possible, f"seed {seed}: a possible history was rejected: {judgement}\n{text(operations)}"
         if not found:
-            assert not is_possible(judgement.window), f"seed {seed}: no proof: {judgement}\n{text(operations)}"
+            assert not is_possible(judgement.window), (
+                f"seed {seed}: the window is linearizable: {judgement}\n{text(operations)}"
+            )
     print(f"\n{name}: {dict(verdicts)}")
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"
 
 
 def test_the_register_agrees_with_the_map_without_revisions() -> None:
@@ -74,12 +77,12 @@ def test_the_register_agrees_with_the_map_without_revisions() -> None:
         possible, judgement = is_possible(operations), check(operations, RegisterModel())
         verdicts[possible] += 1
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"
 
 
 @pytest.mark.parametrize("keys", [1, 2])
 def test_the_checks_by_revision_agree_where_all_revisions_are_known(keys: int) -> None:
-    """Over all keys at once: there is one log. Of versions, which only one of them knows, it says nothing."""
+    """All keys are checked together, because they share one log. Versions are ignored: brute force has none."""
     shape = Shape(8, clients=4, keys=keys, kinds=("put", "get", "get", "compare_and_set", "delete", "transaction"))
     shape.unknown = 0
     verdicts: Counter[bool] = Counter()
@@ -95,10 +98,10 @@ def test_the_checks_by_revision_agree_where_all_revisions_are_known(keys: int) -
         judgement = check(operations, ConfigModel([f"k{number}" for number in range(keys)]))
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
     print(f"\n{keys} keys by revision: {dict(verdicts)}")
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"
 
 
-def test_the_checks_by_revision_never_refuse_what_is_possible() -> None:
+def test_the_checks_by_revision_never_reject_a_possible_history() -> None:
     verdicts: Counter[bool] = Counter()
     shape = SHAPES["unknown"]
     for seed in range(HISTORIES):
@@ -111,11 +114,11 @@ def test_the_checks_by_revision_never_refuse_what_is_possible() -> None:
         report = check_revisions(operations)
         verdicts[report.ok] += 1
         wrong = report.names - {"wrong version"}
-        assert not (possible and wrong), f"seed {seed}: possible, and it was said: {report}\n{text(operations)}"
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+        assert not (possible and wrong), f"seed {seed}: a possible history was rejected: {report}\n{text(operations)}"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"
 
 
-def test_a_conflict_that_says_nothing_is_compared_too() -> None:
+def test_the_search_agrees_on_conflicts_without_a_recorded_value() -> None:
     verdicts: Counter[bool] = Counter()
     shape = Shape(7, clients=4, keys=1, kinds=("put", "get", "compare_and_set"), unknown=0.3)
     for seed in range(HISTORIES):
@@ -125,7 +128,7 @@ def test_a_conflict_that_says_nothing_is_compared_too() -> None:
         possible, judgement = is_possible(operations), check_config(operations)
         verdicts[possible] += 1
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{text(operations)}"
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"
 
 
 def test_small_histories_are_not_trivial() -> None:

@@ -22,7 +22,7 @@ def call(process: str, op: str, invoked: float, returned: float, outcome: str = 
 
 @pytest.fixture
 def good() -> Recorded:
-    """`x` was one at 5, two at 7 (by compare-and-set), deleted at 9; `y` was perhaps written at 8, and was."""
+    """`x` is "one" at revision 5, "two" at 7, and deleted at 9. An unacknowledged write of `y` took effect at 8."""
     writes = [
         call("a/1", "put", 1.0, 2.0, key="x", value="one", answer={"revision": 5}),
         call("b/1", "cas", 3.0, 4.0, key="x", value="two", expected=5, answer={"revision": 7}),
@@ -50,7 +50,7 @@ def good() -> Recorded:
 END = {"y": ["three", 8]}
 
 
-def test_what_may_be(good: Recorded) -> None:
+def test_a_correct_history_is_accepted(good: Recorded) -> None:
     checked = checker.check_all(good)
     assert checked == {
         "changes": 4,
@@ -67,7 +67,7 @@ def test_what_may_be(good: Recorded) -> None:
 
 
 def change(position: int, **values: Any) -> Callable[[Recorded], None]:
-    """What sets these in one call's answer, or in what it asked."""
+    """Return a function that sets `values` in the request or the response of the call at `position`."""
 
     def do(recorded: Recorded) -> None:
         one = recorded.calls[position]
@@ -136,7 +136,7 @@ def both_lead(recorded: Recorded) -> None:
         (both_lead, "all led in term 2"),
     ],
 )
-def test_what_may_not_be(good: Recorded, spoil: Callable[[Recorded], None], why: str) -> None:
+def test_each_violation_is_rejected(good: Recorded, spoil: Callable[[Recorded], None], why: str) -> None:
     spoiled = copy.deepcopy(good)
     spoil(spoiled)
     with pytest.raises(AssertionError, match=why):
@@ -152,7 +152,7 @@ def test_what_may_not_be(good: Recorded, spoil: Callable[[Recorded], None], why:
         ([{**END, "x": ["two", 7]}], "its last change is at 9"),
     ],
 )
-def test_how_it_may_not_end(good: Recorded, ends: list[dict[str, list[Any]]], why: str) -> None:
+def test_a_wrong_final_state_is_rejected(good: Recorded, ends: list[dict[str, list[Any]]], why: str) -> None:
     with pytest.raises(AssertionError, match=why):
         checker.check_end(good, ends)
 
@@ -170,14 +170,14 @@ def test_how_it_may_not_end(good: Recorded, ends: list[dict[str, list[Any]]], wh
         tell_twice,
     ],
 )
-def test_what_the_second_opinion_does_not_let_pass(good: Recorded, spoil: Callable[[Recorded], None]) -> None:
+def test_the_second_checker_also_rejects_violations(good: Recorded, spoil: Callable[[Recorded], None]) -> None:
     spoil(good)
     with pytest.raises(HistoryViolation):
         second_opinion.check_shared(good)
 
 
-def test_a_gap_that_a_snapshot_made(good: Recorded) -> None:
-    """It is told apart from a gap that nothing explains, and a delete found so is not taken at its revision."""
+def test_a_watch_gap_caused_by_a_snapshot_is_distinguished_from_a_lost_event(good: Recorded) -> None:
+    """A delete that a watch derives from a snapshot has the snapshot's revision, so it is not a separate change."""
     events = good.watches[0].events
     events[1:] = [Event("y", "three", 8, 5.0, True), Event("x", None, 10, 7.0, True)]
     assert checker.check_all(good)["changes"] == 4
@@ -189,20 +189,20 @@ def test_a_gap_that_a_snapshot_made(good: Recorded) -> None:
         checker.check_all(good)
 
 
-def test_an_acknowledged_write_that_is_gone(good: Recorded) -> None:
+def test_a_lost_acknowledged_write_is_detected(good: Recorded) -> None:
     good.calls.append(call("a/1", "put", 8.0, 9.0, key="z", value="last", answer={"revision": 12}))
     with pytest.raises(AssertionError, match="z: its last change is at 12, and it ends at 0"):
         checker.check_end(good, [END])
 
 
-def test_who_could_reach_no_majority(good: Recorded) -> None:
-    """What it had asked for before may be answered then; what it asks for then may be afterwards."""
+def test_a_member_without_a_majority_must_not_answer(good: Recorded) -> None:
+    """Only a call that both starts and returns during the partition is a violation."""
     assert checker.check_alone(good, [Alone("b", 3.5, 5.9), Alone("b", 6.0, 6.9), Alone("a", 9.0, 9.9)]) == 2
     with pytest.raises(AssertionError, match="b could reach no majority, and was answered"):
         checker.check_alone(good, [Alone("b", 2.9, 4.1)])
 
 
-def test_what_is_not_decided_counts_as_not_searched(good: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_undecided_search_counts_as_not_searched(good: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
     assert second_opinion.check_shared(good)["searched"]
     monkeypatch.setattr(second_opinion, "check_config", lambda operations: Judgement(UNDECIDED, ("x",), checked=9))
     assert second_opinion.check_shared(good)["searched"] == 0

@@ -10,7 +10,8 @@ from coord.testing.revisions import check_revisions
 from pure.checkers.generate import SPOILERS, Group, Shape, Spoiler, spoiled
 from support.sample_sizes import seeds
 
-#: Kinds of groups: calm, crowded, of unknown outcomes, with answers that say little.
+#: Workloads: default, without failures, highly concurrent, with unknown outcomes, and with responses that lack
+#: revisions.
 SHAPES = (
     Shape(),
     Shape(unknown=0, failed=0),
@@ -45,9 +46,9 @@ def test_bad_histories_fail_by_name(spoiler: Spoiler) -> None:
 
 def check_bad(seed: int, spoiler: Spoiler) -> None:
     run = spoiled(seed, spoiler, Shape(operations=100, unknown=0.05))
-    assert run is not None, "no occasion to spoil it"
+    assert run is not None, "no run had a suitable operation for the anomaly"
     report = check_revisions(run.operations, run.changes)
-    assert spoiler.anomaly in report.names, f"{spoiler.anomaly} was to be found, and it was said: {report}"
+    assert spoiler.anomaly in report.names, f"expected {spoiler.anomaly}, got: {report}"
 
 
 @pytest.mark.parametrize("spoiler", [one for one in SPOILERS if not one.log], ids=lambda one: one.spoil.__name__)
@@ -58,12 +59,12 @@ def test_bad_histories_fail_without_the_log(spoiler: Spoiler) -> None:
 
 def check_bad_without_the_log(seed: int, spoiler: Spoiler) -> None:
     run = spoiled(seed, spoiler, Shape(operations=100, unknown=0))
-    assert run is not None, "no occasion to spoil it"
+    assert run is not None, "no run had a suitable operation for the anomaly"
     report = check_revisions(run.operations)
-    assert spoiler.anomaly in report.names, f"{spoiler.anomaly} was to be found, and it was said: {report}"
+    assert spoiler.anomaly in report.names, f"expected {spoiler.anomaly}, got: {report}"
     if spoiler.search:
         judgement = check_config(run.operations)
-        assert judgement.verdict == VIOLATION, f"{spoiler.anomaly} is there, and it was said: {judgement}"
+        assert judgement.verdict == VIOLATION, f"the search missed {spoiler.anomaly}: {judgement}"
         again = check(judgement.window, ConfigModel(judgement.partition))
-        assert again.verdict == VIOLATION, f"what is shown is no proof of it: {judgement}"
-        assert len(judgement.window) < len(run.operations), "nothing was left out of what is shown"
+        assert again.verdict == VIOLATION, f"the reported window contains no violation: {judgement}"
+        assert len(judgement.window) < len(run.operations), "the reported window is the whole history"

@@ -38,7 +38,7 @@ def shown(operations: list[Operation]) -> list[str]:
 
 
 def recorded(recorder: History) -> None:
-    """Everything that can be recorded."""
+    """Record every kind of operation, outcome and watch event."""
     for number, value in enumerate(VALUES):
         operation = recorder.begin(number, "a", "put", f"k{number}", value=value)
         recorder.ok(number + 0.5, operation, revision=number + 3)
@@ -60,7 +60,7 @@ def recorded(recorder: History) -> None:
     recorder.told(watched, Change(4, "k0", deleted=True))
 
 
-def test_what_is_dumped_is_loaded(tmp_path: Path) -> None:
+def test_a_dumped_history_loads_unchanged(tmp_path: Path) -> None:
     recorder = History(process="p")
     recorded(recorder)
     recorder.dump(tmp_path / "history")
@@ -79,7 +79,7 @@ def test_what_is_dumped_is_loaded(tmp_path: Path) -> None:
         recorder.dump(tmp_path / "history")
 
 
-def test_what_is_written_through_is_what_is_dumped(tmp_path: Path) -> None:
+def test_a_history_written_incrementally_equals_its_dump(tmp_path: Path) -> None:
     recorder = History(process="p", path=tmp_path / "through")
     recorded(recorder)
     recorder.close()
@@ -103,7 +103,7 @@ def test_the_history_of_a_killed_process_includes_its_pending_calls(tmp_path: Pa
     assert (put.outcome, doubtful.outcome, get.outcome) == (OK, UNKNOWN, OK)
     assert doubtful.returned == float("inf")
     assert [op.process for op in loaded.operations] == ["p", "p", "q"]
-    assert len({op.number for op in loaded.operations}) == 3, "numbers of two files are taken for each other"
+    assert len({op.number for op in loaded.operations}) == 3, "operations from two files have the same number"
     check_revisions(loaded.operations).require_ok()
     check_config(loaded.operations).require_ok()
     recorder.close()
@@ -138,7 +138,7 @@ def test_after_an_unknown_outcome_a_client_has_another_name() -> None:
         recorder.begin(1, "a", "get", "k")
     assert recorder.name_for("a") == "a'1"
     recorder.unknown(recorder.begin(2, "a'1", "get", "k"))
-    assert recorder.name_for("a") == "a'1", "a read without an answer leaves nothing open"
+    assert recorder.name_for("a") == "a'1", "an unanswered read cannot take effect later"
     recorder.unknown(recorder.begin(3, "a'1", "delete", "k"))
     assert recorder.name_for("a") == "a'2"
     assert recorder.name_for("b") == "b"
@@ -155,14 +155,14 @@ def test_after_an_unknown_outcome_a_client_has_another_name() -> None:
         ("transaction", {"puts": {"k": 1}, "deletes": ["k"]}),
     ],
 )
-def test_what_makes_no_sense_is_refused(kind: str, asked: dict[str, Any]) -> None:
+def test_invalid_operations_are_rejected(kind: str, asked: dict[str, Any]) -> None:
     recorder = History()
     with pytest.raises(HistoryError):
         recorder.begin(0, "a", kind, **asked)
     assert recorder.operations == []
 
 
-def test_answers_that_make_no_sense_are_refused() -> None:
+def test_invalid_responses_are_rejected() -> None:
     recorder = History()
     get = recorder.begin(0, "a", "get", "k")
     put = recorder.begin(0, "b", "put", "k", value=1)
@@ -182,7 +182,7 @@ def test_answers_that_make_no_sense_are_refused() -> None:
         recorder.watch(recorder.watch("w").name)
 
 
-def test_many_threads_record_at_once(tmp_path: Path) -> None:
+def test_many_threads_can_record_concurrently(tmp_path: Path) -> None:
     recorder = History(path=tmp_path / "through")
 
     def work(client: str) -> None:
@@ -209,29 +209,29 @@ def test_different_values_are_distinguished() -> None:
     assert identity([1, 2]) != identity([2, 1])
 
 
-# What the checkers say, and to whom.
+# The checkers' reports.
 
 
-def test_what_fails_raises_and_shows_the_operations() -> None:
+def test_a_violation_raises_and_shows_the_operations() -> None:
     operations = history("a 0-1 put k 1 -> @5\na 2-3 put k 2 -> @6\nb 4-5 get k -> 1@5\nb 6-7 get x -> absent")
     with pytest.raises(HistoryViolation, match=r"(?s)stale read.*put k = 2 -> revision 6.*get k -> 1 at 5"):
         check_revisions(operations).require_ok()
     judgement = check_config(operations)
     with pytest.raises(HistoryViolation, match=r"(?s)not linearizable: k;.*put k = 2.*> \[4, 5\] b: get k -> 1 at 5"):
         judgement.require_ok()
-    assert judgement.partition == ("k",), "the other key has nothing to do with it"
+    assert judgement.partition == ("k",), "the violation does not involve the other key"
 
 
-def test_the_window_leaves_out_what_is_not_needed() -> None:
+def test_the_reported_window_omits_irrelevant_operations() -> None:
     lines = [f"a {2 * n}-{2 * n + 1} put k {n} -> @{n + 5}\nb {2 * n}-{2 * n + 1.5} get k -> {n}" for n in range(100)]
     operations = history("\n".join([*lines, "c 300-301 get k -> 98", "d 302-303 get k -> 99"]))
     judgement = check_config(operations)
     assert not judgement.ok
-    assert len(judgement.window) == 3, f"two writes and a read would do: {judgement}"
+    assert len(judgement.window) == 3, f"two writes and a read are enough: {judgement}"
     assert judgement.stuck is judgement.window[-1]
 
 
-def test_over_the_limit_nothing_is_decided_and_that_is_a_failure() -> None:
+def test_exceeding_the_step_limit_is_undecided_and_fails() -> None:
     lines = [f"c{n} 0-9 put k {n} ->" for n in range(12)]
     lines += ["r 10-11 get k -> 0", "r 12-13 get k -> 1"]
     judgement = check_config(history("\n".join(lines)), steps_max=1000)
@@ -243,22 +243,22 @@ def test_over_the_limit_nothing_is_decided_and_that_is_a_failure() -> None:
 
 def test_keys_are_checked_separately_unless_a_transaction_links_them() -> None:
     lines = "a 0-1 put x 1 -> @5\na 2-3 put y 1 -> @4\na 4-5 put z 1 -> @9"
-    assert check_config(history(lines)).ok, "no key by itself shows that the order is wrong"
+    assert check_config(history(lines)).ok, "neither key alone shows that the order is wrong"
     tied = check_config(history(f"{lines}\nb 6-7 txn x=2 y=2 -> @10"))
     assert not tied.ok
     assert tied.partition == ("x", "y")
 
 
 def test_a_write_that_changes_nothing_now_may_matter_later() -> None:
-    """Both orders of the two in the middle must be tried, though the first of them writes what is there already."""
+    """Both orders of the concurrent writes must be tried, although one of them writes the current value."""
     again = "a 0-1 put k 1 ->\nb 2-9 put k 1 ->\nc 3-9 put k 2 ->\nd 10-11 get k -> 1"
     assert check(history(again), RegisterModel()).ok
     assert check(history(again.replace("get k -> 1", "get k -> 2")), RegisterModel()).ok
     assert not check(history(again.replace("get k -> 1", "get k -> 3")), RegisterModel()).ok
 
 
-def test_operations_of_two_recorders_are_not_taken_for_each_other() -> None:
-    """Each counts from 0."""
+def test_operations_of_two_recorders_are_not_confused() -> None:
+    """Each recorder numbers its operations from 0."""
     one = history("a 0-1 put k 1 -> @5")
     other = history("b 2-3 put k 2 -> @6")
     reads = history("c 4-5 get k -> 2@6")
@@ -267,14 +267,14 @@ def test_operations_of_two_recorders_are_not_taken_for_each_other() -> None:
     assert check_revisions(one + other + history("c 4-5 get k -> 1@5")).names == {STALE_READ}
 
 
-def test_nothing_is_nothing_wrong() -> None:
+def test_an_empty_history_is_accepted() -> None:
     assert check_config([]).ok
     assert check_config([]).checked == 0
     assert check_revisions([]).ok
     assert check_revisions([]).checked == 0
 
 
-def test_models_refuse_what_they_do_not_know() -> None:
+def test_models_reject_unsupported_operations() -> None:
     (put, compare, acquire) = history("a 0-1 put k 1 -> @5\nb 0-1 cas k 2 if 0 -> @5\nc 0-1 acquire k -> #1")
     with pytest.raises(ValueError, match="Not a lock operation"):
         LockModel().prepare(put)

@@ -16,23 +16,23 @@ CASES = cases()
 def test_the_revisions(case: Case) -> None:
     report = check_revisions(case.operations, case.changes, may_vanish=case.vanish.__contains__)
     if case.expect == "ok":
-        assert report.ok, f"this is a good history, and it was said: {report}"
+        assert report.ok, f"a correct history was rejected: {report}"
     else:
-        assert report.names == {case.expect}, f"{case.expect} was to be found, and it was said: {report}"
-    assert report.checked == len(case.operations), "it did not look at everything"
+        assert report.names == {case.expect}, f"expected {case.expect}, got: {report}"
+    assert report.checked == len(case.operations), "some operations were not checked"
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_the_search(case: Case) -> None:
     judgement = check_config(case.operations)
-    assert judgement.verdict == case.search, f"{case.search} was to be found, and it was said: {judgement}"
+    assert judgement.verdict == case.search, f"expected {case.search}, got: {judgement}"
     if judgement.verdict == VIOLATION:
-        assert judgement.stuck in judgement.window, "the window does not show the operation in the way"
+        assert judgement.stuck in judgement.window, "the window lacks the operation that cannot be ordered"
         again = check(judgement.window, ConfigModel(judgement.partition))
-        assert again.verdict == VIOLATION, f"what is shown is no proof of it: {judgement}"
+        assert again.verdict == VIOLATION, f"the reported window contains no violation: {judgement}"
 
 
-def test_there_are_enough() -> None:
+def test_there_are_enough_distinct_cases() -> None:
     bad = [case for case in CASES if case.expect != "ok"]
     assert len({case.name for case in CASES}) == len(CASES), "two cases have one name"
     assert len(CASES) >= 120

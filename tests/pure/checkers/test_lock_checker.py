@@ -36,8 +36,11 @@ def held(process: str, number: int, token: int, asked: float, granted: float, **
 
 @pytest.fixture
 def scenario() -> Scenario:
-    """`a` holds, writes and releases. `b` gets it at 20, is stopped from 3.0 to 6.0, and is refused. `c`, who waits
-    since 12, gets it at 40, and has not released it before `a` waits again."""
+    """Four holds of one lock, in the order `a`, `b`, `c`, `a`.
+
+    `a` writes and releases. `b` is granted the lock at index 20 and paused from 3.0 s to 6.0 s, so its write is
+    refused. `c` waits from index 12 and is granted the lock at 40. `a` queues again before `c` releases.
+    """
     grants = [
         Grant((1, 1), "a", 110, granted=10, gone=20),
         Grant((2, 1), "b", 120, granted=20, gone=35, asked=11),
@@ -62,7 +65,7 @@ def scenario() -> Scenario:
     return Scenario(Truth(grants, "", 1, 51), file, records, [Fault("stop holder", "b", 3.0, 6.0, 120, True)])
 
 
-def test_what_must_pass(scenario: Scenario) -> None:
+def test_a_correct_scenario_is_accepted(scenario: Scenario) -> None:
     checked = scenario.check()
     assert checked == {"holds": 4, "writes": 3, "refusals": 1, "records": 4, "looks": 5, "stopped": 1}
 
@@ -79,12 +82,12 @@ def forget_last(file: File) -> None:
 
 
 def look_late(scenario: Scenario) -> None:
-    """`b` finds that it holds once it goes on, and nobody can say when others were granted it."""
+    """Let `b` see a valid hold after its pause, and remove the times at which the other grants were applied."""
     change(scenario, 1, looks=[(6.1, True)])
     scenario.records.applied.clear()
 
 
-#: What is changed, and what must be said of it.
+#: Each violation: a function that injects it, and a pattern for the checker's message.
 MUTANTS: dict[str, tuple[Callable[[Scenario], Any], str]] = {
     "two hold at once": (lambda scenario: setattr(scenario.truth, "most", 2), "2 held the lock at once"),
     "one is granted before the other is gone": (lambda s: setattr(s.truth.grants[1], "gone", 41), "overlaps"),
@@ -117,15 +120,15 @@ MUTANTS: dict[str, tuple[Callable[[Scenario], Any], str]] = {
 
 
 @pytest.mark.parametrize("mutant", MUTANTS)
-def test_what_must_not_pass(scenario: Scenario, mutant: str) -> None:
+def test_each_violation_is_rejected(scenario: Scenario, mutant: str) -> None:
     make, said = MUTANTS[mutant]
     make(scenario)
     with pytest.raises(AssertionError, match=said):
         scenario.check()
 
 
-def test_how_long_it_was_free(scenario: Scenario) -> None:
-    """From the release, from the moment somebody was stopped, or from when the next asked."""
+def test_the_time_for_which_the_lock_was_free_is_measured(scenario: Scenario) -> None:
+    """The time counts from the release, from the holder's pause, or from the next request."""
     waits = checker.find_waits(scenario.truth, scenario.records, scenario.faults)
     assert [(round(wait.seconds, 3), wait.why) for wait in waits] == [
         (0.05, "released"),
@@ -144,8 +147,8 @@ def test_a_hold_that_ends_without_a_known_cause(scenario: Scenario) -> None:
     assert checker.find_waits(scenario.truth, scenario.records, scenario.faults)[1].why == ""
 
 
-def test_the_truth_is_in_the_log() -> None:
-    """Two contend; the first is expired, with a lock-delay, and the second is granted it when that is over."""
+def test_grants_are_reconstructed_from_the_log() -> None:
+    """The holder's session expires, and the waiter is granted the lock after the lock-delay."""
     second = 1_000_000_000
 
     def ask(session: int, sequence: int) -> bytes:
@@ -171,7 +174,7 @@ def test_the_truth_is_in_the_log() -> None:
     assert replay(batches, "y").grants == []
 
 
-def test_what_a_killed_process_noted(tmp_path: Path) -> None:
+def test_the_truncated_history_of_a_killed_process_is_read(tmp_path: Path) -> None:
     path = tmp_path / "a-001.history"
     path.write_bytes(
         b'{"process": "a/1", "at": 1}\n{"applied": 5, "at": 1.5}\n{"applied": 9, "at": 2.5}\n'
@@ -182,17 +185,17 @@ def test_what_a_killed_process_noted(tmp_path: Path) -> None:
     hold = records.holds[3, 4]
     assert (hold.member, hold.looks, hold.write, hold.released) == ("a", [(2.7, True)], "", None)
     assert (records.time_of(5), records.time_of(6), records.time_of(10)) == (1.5, 2.5, float("inf"))
-    assert hold.granted < clock(), "the clock of this machine counts from long ago"
+    assert hold.granted < clock(), "the sample times must precede this machine's clock"
 
 
-def test_a_log_that_makes_another_state(scenario: Scenario) -> None:
+def test_a_replayed_log_with_a_different_state_hash_is_rejected(scenario: Scenario) -> None:
     checker.check_replayed(scenario.truth, scenario.truth.state_hash)
     with pytest.raises(AssertionError, match="and the members have beef"):
         checker.check_replayed(scenario.truth, "beef")
 
 
-def test_who_never_got_at_the_file_was_not_refused(scenario: Scenario) -> None:
-    """Somebody else had it for too long: then there is nothing to look at."""
+def test_a_holder_that_never_reached_the_file_does_not_count_as_refused(scenario: Scenario) -> None:
+    """Another process had the file for too long, so the paused holder made no write that could be checked."""
     assert scenario.check()["stopped"] == 1
     change(scenario, 1, write="undone")
     assert scenario.check()["stopped"] == 0

@@ -1,4 +1,4 @@
-"""The lock model: by hand, and compared with trying every order."""
+"""The lock checker, on hand-written histories and on random ones that are compared with trying every order."""
 
 from __future__ import annotations
 
@@ -169,11 +169,11 @@ def test_bad_locks(name: str) -> None:
     judgement = check_locks(operations)
     assert judgement.verdict == VIOLATION, str(judgement)
     assert judgement.partition == ("l",)
-    assert not lock_is_possible(judgement.window), f"what is shown is no proof: {judgement}"
+    assert not lock_is_possible(judgement.window), f"the reported window is linearizable: {judgement}"
 
 
 class Locked:
-    """A lock, and clients that want it, a step at a time: each operation happens at one moment of the time it takes."""
+    """Generates a correct history of one lock. Each operation takes effect between its call and its return."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -237,4 +237,4 @@ def test_the_search_agrees_with_trying_every_order() -> None:
         told = "\n".join(map(str, operations))
         assert judgement.ok == possible, f"seed {seed}: possible is {possible}: {judgement}\n{told}"
     print(f"\nlocks: {dict(verdicts)}")
-    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all are alike, which shows little"
+    assert min(verdicts[True], verdicts[False]) > HISTORIES // 10, "nearly all histories have the same verdict"

@@ -25,7 +25,7 @@ def failure(where: str, error: str, began: float, at: float) -> Failure:
     return Failure(where, error, "why", began, at)
 
 
-def test_failures_that_may_be() -> None:
+def test_failures_explained_by_an_action_are_accepted() -> None:
     failures = [
         failure("c", "OutcomeUnknown", 9.0, 10.5),
         failure("w.1", "OutcomeUnknown", 20.5, 30.0),
@@ -47,20 +47,20 @@ def test_failures_that_may_be() -> None:
     ],
     ids=lambda one: f"{one.error} of {one.where} at {one.began}",
 )
-def test_failures_that_may_not_be(bad: Failure) -> None:
+def test_unexplained_failures_are_rejected(bad: Failure) -> None:
     with pytest.raises(AssertionError, match=r"a write failed|nothing was done"):
         check_failures([bad], ACTIONS, gone="b")
 
 
-def test_what_is_unknown_as_another_leader_was_elected() -> None:
-    """On a busy machine that may be without anybody's doing."""
+def test_an_election_explains_an_unknown_outcome() -> None:
+    """On a busy machine, the leader can change without any injected fault."""
     unknown = failure("c", "OutcomeUnknown", 2.0, 4.0)
     assert check_failures([unknown], ACTIONS, "b", elected=[1.0, 3.0]) == {"OutcomeUnknown": 1}
     with pytest.raises(AssertionError, match="nothing was done"):
         check_failures([unknown], ACTIONS, "b", elected=[1.0, 4.5])
 
 
-def test_the_longest_gap_and_what_was_done_in_it() -> None:
+def test_the_longest_gap_is_reported_with_its_actions() -> None:
     gap = longest_gap([1.0, 9.5, 2.0, 12.5, 3.0], ACTIONS)
     assert (gap.seconds, gap.began, gap.meanwhile) == (6.5, 3.0, ("add d",))
     assert longest_gap([9.0, 10.5, 19.5, 20.5], ACTIONS).meanwhile == ("kill -9 of a",)
@@ -68,14 +68,14 @@ def test_the_longest_gap_and_what_was_done_in_it() -> None:
     assert str(longest_gap([13.0, 14.0], ACTIONS)) == "1000 ms, during: nothing"
 
 
-def test_failures_are_read_but_for_a_line_cut_short(tmp_path: Path) -> None:
+def test_failures_are_read_except_for_a_truncated_line(tmp_path: Path) -> None:
     line = {"error": "Unavailable", "text": "no", "began": 1.0, "at": 2.0}
     (tmp_path / "w.0-001.history.errors").write_text(json.dumps(line) + "\n" + json.dumps(line)[:9])
     assert read_failures(tmp_path.glob("*.errors")) == [Failure("w.0", "Unavailable", "no", 1.0, 2.0)]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Crowds.
+# Campaigns with many clients.
 
 
 def guest(number: int) -> dict[str, Any]:
@@ -98,7 +98,7 @@ REPORTS = [guest(0), guest(1)]
 HOLDERS = {"crowd/0": [["guest-0", 100]], "crowd/1": [["guest-1", 101]]}
 
 
-def test_a_crowd_that_may_be() -> None:
+def test_correct_client_reports_are_accepted() -> None:
     check_kept(REPORTS, HOLDERS, 7)
     seen = check_guests(REPORTS, HOLDERS, repeats=0)
     assert (seen["guests"], seen["events"], seen["JEOPARDY"]) == (2, 14, 2)
@@ -136,7 +136,9 @@ def a_newer_token(reports: list[dict[str, Any]], holders: dict[str, Any]) -> Non
         (a_newer_token, "is held by"),
     ],
 )
-def test_a_crowd_that_may_not_be(harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str) -> None:
+def test_inconsistent_client_reports_are_rejected(
+    harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str
+) -> None:
     reports, holders = copy.deepcopy(REPORTS), copy.deepcopy(HOLDERS)
     harm(reports, holders)
     with pytest.raises(AssertionError, match=says):
@@ -155,14 +157,16 @@ def test_a_crowd_that_may_not_be(harm: Callable[[list[dict[str, Any]], dict[str,
         (nobody_holds, "lost their locks"),
     ],
 )
-def test_a_crowd_that_lost_something(harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str) -> None:
+def test_a_client_that_lost_its_session_lock_or_watch_is_reported(
+    harm: Callable[[list[dict[str, Any]], dict[str, Any]], None], says: str
+) -> None:
     reports, holders = copy.deepcopy(REPORTS), copy.deepcopy(HOLDERS)
     harm(reports, holders)
     with pytest.raises(AssertionError, match=says):
         check_kept(reports, holders, 7)
 
 
-def test_a_counter_has_what_was_acknowledged_and_perhaps_what_is_unknown() -> None:
+def test_a_counter_includes_acknowledged_increments_and_may_include_unknown_ones() -> None:
     added = [{"ok": 3, "OutcomeUnknown": 1}, {"ok": 2, "Unavailable": 4}]
     assert [check_counter(value, added) for value in (5, 6)] == [5, 6]
     for wrong in (4, 7):

@@ -9,7 +9,7 @@ from real.member.history import History
 
 @pytest.fixture
 def history() -> History:
-    """`k` was one (acknowledged at 5), then perhaps two, then certainly not three."""
+    """Three writes of `k`: "one" was acknowledged at revision 5, "two" has an unknown outcome, "three" was refused."""
     history = History()
     for value in ("one", "two", "three"):
         history.attempt("k", value)
@@ -20,7 +20,7 @@ def history() -> History:
 
 
 @pytest.mark.parametrize("found", [["one", 5], ["two", 7]])
-def test_what_may_be_found(history: History, found: list[object]) -> None:
+def test_possible_final_values_are_accepted(history: History, found: list[object]) -> None:
     history.check_end({"k": found})
 
 
@@ -35,7 +35,7 @@ def test_what_may_be_found(history: History, found: list[object]) -> None:
         ({"k": ["one", 5], "other": [1, 8]}, "other"),
     ],
 )
-def test_what_may_not_be_found(history: History, found: dict[str, list[object]], why: str) -> None:
+def test_impossible_final_values_are_rejected(history: History, found: dict[str, list[object]], why: str) -> None:
     with pytest.raises(AssertionError, match=why):
         history.check_end(found)
 
@@ -47,7 +47,7 @@ def test_a_reader_never_goes_back(history: History) -> None:
         history.see("reader", "k", 5, "one")
 
 
-def test_a_linearizable_read_finds_what_was_acknowledged_before(history: History) -> None:
+def test_a_linearizable_read_must_see_earlier_acknowledged_writes(history: History) -> None:
     with pytest.raises(AssertionError, match="found k at 0 after 5 was acknowledged"):
         history.see("reader", "k", 0, None, floor=history.floor("k"))
 

@@ -1,4 +1,4 @@
-"""How much work the checkers do on long histories: counted, since time depends on the machine."""
+"""The checkers scale to long histories. Work is counted in steps, because time depends on the machine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pure.checkers.generate import Group, Run, Shape, last_found
 from support.work import events
 
 KINDS = ("put", "get", "compare_and_set")
-#: Of the search, for each operation.
+#: The most search steps allowed for each operation.
 STEPS_EACH = 20
 
 
@@ -22,7 +22,7 @@ def generated(count: int, clients: int, silent: float = 0.0) -> Run:
 
 
 def spoil(run: Run) -> None:
-    """A read at three quarters of it goes back by a hundred writes."""
+    """Make the read at three quarters of the history return a value that is 100 writes old."""
     gets = [op for op in run.operations if op.kind == "get" and isinstance(op.found, Found) and op.outcome == "ok"]
     get = gets[len(gets) * 3 // 4]
     assert isinstance(get.found, Found)
@@ -46,8 +46,8 @@ def test_the_search_takes_few_steps_for_each_operation(silent: float) -> None:
     assert judgement.steps <= STEPS_EACH * 1000
 
 
-def test_the_revisions_take_work_in_proportion() -> None:
-    """Ten times the operations, ten times the work: with its square no long run could be judged."""
+def test_the_revision_checks_take_linear_work() -> None:
+    """With quadratic work, long runs could not be checked."""
     few, many = (events(lambda count=count: revision_checks(count)) for count in (500, 5000))
     assert many < 15 * few
 
@@ -55,7 +55,7 @@ def test_the_revisions_take_work_in_proportion() -> None:
 def revision_checks(count: int) -> None:
     operations: list[Operation] = []
     writes: list[Operation] = []
-    # Fifty clients in turn, each operation beside the others' last: what the group does is simple, to be made quickly.
+    # Fifty clients take turns, and their operations overlap. This simple history is fast to generate.
     for number in range(count):
         client, at = f"c{number % 50}", number / 50
         operation = Operation(number, client, client, "put", at, returned=at + 0.9, outcome="ok")

@@ -14,7 +14,8 @@ from pure.checkers.text import changes
 
 LOG = "3 a/x=1, 5 a/y=1, 7 b/z=1, 8 a/x=2, 8 b/z=2, 11 no a/y, 12 a/x=3, 15 a/y=4"
 
-#: Of everything under a/: how it was begun, what it told, what is wrong with that; "idle N": it was idle after N.
+#: Watches of the prefix a/, as (how it started, its events, the expected anomaly). "idle N" means that the watch had
+#: caught up to revision N.
 CASES = {
     "everything": ("from 1", "3 a/x=1, 5 a/y=1, 8 a/x=2, 11 no a/y, 12 a/x=3, 15 a/y=4", ""),
     "everything from a revision": ("from 8", "8 a/x=2, 11 no a/y, 12 a/x=3, 15 a/y=4", ""),
@@ -78,11 +79,11 @@ def watched(how: str, told: str) -> tuple[Watched, int | None, int | None]:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_by_hand(name: str) -> None:
+def test_hand_written_cases(name: str) -> None:
     how, told, expect = CASES[name]
     watch, began_at, until = watched(how, told)
     report = check_watch(changes(LOG), watch, began_at=began_at, until=until)
-    assert report.names == ({expect} if expect else set()), f"{expect or 'nothing'} is wrong, and it was said: {report}"
+    assert report.names == ({expect} if expect else set()), f"expected {expect or 'nothing'}, got: {report}"
     assert report.checked == len(watch.events)
 
 
@@ -95,9 +96,9 @@ def test_resuming() -> None:
     log = changes(LOG)
     assert check_resumed(log, [first, good], until=11).ok
     assert check_resumed(log, [first, again], until=8).ok
-    assert check_resumed(log, [first, late]).names == {anomalies.WATCH_GAP}, "8 was never told of"
-    assert check_resumed(log, [first, anew]).names == {anomalies.WATCH_GAP}, "it did not say from where"
-    assert check_resumed(log, [first, good], until=15).names == {anomalies.WATCH_GAP}, "12 and 15 were never told of"
+    assert check_resumed(log, [first, late]).names == {anomalies.WATCH_GAP}, "revision 8 was never delivered"
+    assert check_resumed(log, [first, anew]).names == {anomalies.WATCH_GAP}, "the new watch has no start revision"
+    assert check_resumed(log, [first, good], until=15).names == {anomalies.WATCH_GAP}, "12 and 15 were never delivered"
     assert check_resumed(log, [first, good]).checked == 4
 
 
@@ -108,7 +109,7 @@ def last_values(log: list[Change]) -> dict[str, Change]:
 
 
 def tell(log: list[Change], rng: random.Random, *, initial: bool, conflate: bool) -> tuple[Watched, int]:
-    """A watch that began somewhere in the log and told of everything after."""
+    """Return a correct watch that starts at a random revision of `log`, and that revision."""
     log = sorted((change for change in log if change.key != "k0"), key=lambda change: change.revision)
     begins = rng.choice([0, *(change.revision for change in log[:-4])])
     there = list(last_values([change for change in log if change.revision <= begins]).values())
@@ -134,7 +135,7 @@ def test_generated(seed: int, initial: bool, conflate: bool) -> None:
     last = log[-1].revision
     for began_at in (None, begins):
         report = check_watch(log, watch, began_at=began_at if initial else None, until=last)
-        assert report.ok, f"this is a good watch, and it was said: {report}"
+        assert report.ok, f"a correct watch was rejected: {report}"
     spoil = [change for change in watch.events if change.revision > begins]
     one = rng.choice(spoil[:-1] or spoil)
     position = watch.events.index(one)
@@ -143,10 +144,10 @@ def test_generated(seed: int, initial: bool, conflate: bool) -> None:
     if not conflate or latest[one.key] is one:
         watch.events = without
         report = check_watch(log, watch, began_at=begins if initial else None, until=last)
-        assert report.names == {anomalies.WATCH_GAP}, f"{one} is missing, and it was said: {report}"
+        assert report.names == {anomalies.WATCH_GAP}, f"{one} is missing, but the checker reported: {report}"
     watch.events = [*without[:position], one, one, *without[position:]]
-    assert check_watch(log, watch).names == {anomalies.WATCH_DUPLICATE}, f"{one} was told twice"
+    assert check_watch(log, watch).names == {anomalies.WATCH_DUPLICATE}, f"{one} was delivered twice"
     after = [change for change in without[position:] if change.revision > one.revision]
     if after:
         watch.events = [*without, one]
-        assert anomalies.WATCH_REORDER in check_watch(log, watch).names, f"{one} was told last"
+        assert anomalies.WATCH_REORDER in check_watch(log, watch).names, f"{one} was delivered last"

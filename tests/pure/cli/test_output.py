@@ -12,7 +12,7 @@ from coord.cli.output import complain, cut, print_json, printable, show_value, t
 from coord.cli.status_output import election_lines
 
 
-def test_a_table_has_columns_as_wide_as_they_need_be() -> None:
+def test_columns_are_as_wide_as_their_widest_cell() -> None:
     rows = [["a", "1", "x"], ["longer", "1000", ""]]
     assert table(("NAME", "N", "NOTE"), rows, frozenset(("N",))) == [
         "NAME       N  NOTE",
@@ -25,7 +25,7 @@ def test_a_table_has_columns_as_wide_as_they_need_be() -> None:
     ("text", "shown"),
     [("plain", "plain"), ("été", "été"), ("\x1b[2J", "\\x1b[2J"), ("a\nb", "a\\nb"), ("\u202ex", "\\u202ex")],
 )
-def test_nothing_that_a_terminal_acts_on_is_printed(text: str, shown: str) -> None:
+def test_terminal_control_characters_are_escaped(text: str, shown: str) -> None:
     assert printable(text) == shown
 
 
@@ -42,12 +42,12 @@ def test_json_has_bytes_as_base64(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out) == {"value": {"$bytes": "/wA="}}
 
 
-def test_a_complaint_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_error_message_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     complain("first\nsecond\x07")
     assert capsys.readouterr().err == "coord: first second\\x07\n"
 
 
-def test_a_line_is_cut_by_what_is_seen() -> None:
+def test_a_line_is_truncated_by_its_visible_width() -> None:
     assert cut("\x1b[1mabcdef\x1b[0m", 3) == "\x1b[1mabc\x1b[0m"
     assert cut("abc", 3) == "abc"
 

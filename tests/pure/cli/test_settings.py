@@ -63,7 +63,7 @@ def test_the_environment_alone() -> None:
         COORD_PEERS="a=ipc:///a, b=ipc:///b, c=ipc:///c",
         COORD_INSECURE="1",
         COORD_OPTIONS="heartbeat=0.1 priority=3",
-        # As a container's template may leave it.
+        # A container template may set a variable to the empty string.
         COORD_GROUP="",
     )
     assert found.peers == {"a": "ipc:///a", "b": "ipc:///b", "c": "ipc:///c"}
@@ -72,7 +72,7 @@ def test_the_environment_alone() -> None:
 
 
 @needs_toml
-def test_a_flag_goes_before_the_environment_and_that_before_the_file(tmp_path: Path) -> None:
+def test_flags_override_variables_and_variables_override_the_file(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(FILE)
     found = read("--config", str(path), "--name", "flag", COORD_NAME="environment", COORD_BIND="ipc:///environment")
@@ -96,7 +96,7 @@ def test_a_flag_goes_before_the_environment_and_that_before_the_file(tmp_path: P
         ("[peers]\na = 'x'\na = 'y'", "is not valid TOML"),
     ],
 )
-def test_a_file_that_is_wrong(tmp_path: Path, text: str, problem: str) -> None:
+def test_an_invalid_file_is_rejected(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "node.toml"
     path.write_text(text)
     assert problem in refusal("--config", str(path))
@@ -104,7 +104,7 @@ def test_a_file_that_is_wrong(tmp_path: Path, text: str, problem: str) -> None:
 
 
 @needs_toml
-def test_a_file_that_is_not_there() -> None:
+def test_a_missing_file_is_rejected() -> None:
     assert refusal("--config", "/nowhere") == "/nowhere cannot be read: No such file or directory"
 
 
@@ -127,11 +127,11 @@ def test_before_python_3_11_a_file_is_refused() -> None:
         (("-d", "/d", "--option", "heartbeat=soon"), "heartbeat='soon'"),
     ],
 )
-def test_flags_that_are_wrong(flags: tuple[str, ...], problem: str) -> None:
+def test_invalid_flags_are_rejected(flags: tuple[str, ...], problem: str) -> None:
     assert problem in refusal(*flags)
 
 
-def test_an_environment_that_is_wrong() -> None:
+def test_invalid_variables_are_rejected() -> None:
     assert "COORD_INSECURE must be true or false, got '2'" in refusal(COORD_DATA_DIR="/d", COORD_INSECURE="2")
     assert "COORD_PEERS: 'b' is named twice" in refusal(COORD_DATA_DIR="/d", COORD_PEERS="b=x,b=y")
 
@@ -188,7 +188,7 @@ def test_lists_with_line_breaks_and_a_trailing_comma(monkeypatch: pytest.MonkeyP
 
 @needs_toml
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-def test_a_file_as_people_save_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
+def test_files_in_common_encodings_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "node.toml").write_text('# café\r\nmetrics = 9464\r\ndata_dir = "~/a"\r\n', encoding=encoding)
     found = read(COORD_CONFIG="~/node.toml")

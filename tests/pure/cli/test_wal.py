@@ -25,7 +25,7 @@ def run(*words: str) -> int:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A member's directory with every kind of record, two snapshots, and nobody running."""
+    """The data directory of a stopped member, with every kind of record and two snapshots."""
     storage = open_storage(OsFiles(), f"{tmp_path}/m")
     storage.recover()
     put(storage, Persist(1, HardState(1, "a"), batches=[batch(1, 1, count=2), batch(3, 1)]))
@@ -65,7 +65,7 @@ def test_dump_as_json(directory: Path, capsys: pytest.CaptureFixture[str]) -> No
     assert [row["kind"] for row in rows].count("segment") == len(list(directory.glob("wal-" + "[0-9a-f]" * 16)))
 
 
-def test_verify_says_fine(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_verify_accepts_an_intact_directory(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = state_of(directory)
     assert run("verify", str(directory)) == OK
     out = capsys.readouterr().out
@@ -77,7 +77,7 @@ def test_verify_says_fine(directory: Path, capsys: pytest.CaptureFixture[str]) -
 
 
 def test_verify_of_a_running_member(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """No lock is taken, and what is not marked as durable yet is fine."""
+    """The commands take no lock, and accept records that are not yet marked as durable."""
     storage = open_storage(OsFiles(), f"{tmp_path}/m")
     storage.recover()
     put(storage, appended(1, 1, 1))
@@ -89,14 +89,14 @@ def test_verify_of_a_running_member(tmp_path: Path, capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.parametrize("pattern", ["wal-*", "snapshot-*", "identity"])
-def test_verify_finds_damage_and_says_what_to_do(
+def test_verify_finds_damage_and_prints_a_remedy(
     pattern: str, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for path in sorted(directory.glob(pattern)):
         if path.suffix:
             continue
         good = path.read_bytes()
-        # The middle of what is used, not of the room behind it.
+        # Corrupt the middle of the data, not of the preallocated zeros after it.
         at = len(good.rstrip(b"\0")) // 2
         path.write_bytes(good[:at] + bytes([good[at] ^ 0x40]) + good[at + 1 :])
         assert run("verify", str(directory)) == DAMAGED

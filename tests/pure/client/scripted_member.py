@@ -36,11 +36,11 @@ HASH = group_hash("coord")
 
 
 class Harness:
-    """A client, and what it says; the test is whoever answers."""
+    """Runs a client and records its messages. The test plays the member."""
 
     def __init__(self, *addresses: str, options: coord.Options = OPTIONS, version: int = 1) -> None:
         self.now = 100.0
-        #: In which the home speaks.
+        #: The protocol version of the member's frames.
         self.version = version
         self.said: list[tuple[str, Any]] = []
         self.peers: dict[str, str] = {}
@@ -75,7 +75,7 @@ class Harness:
         return self.remote.iterate(self.now, frames, events, **arguments)
 
     def hear(self, *messages: Any, address: str = A) -> None:
-        """The home there says these, and the client takes a turn."""
+        """Deliver `messages` from the member at `address`, and run one loop iteration."""
         name = {A: "a", B: "b"}[address]
         for message in messages:
             frame = encode(member(name), "me~00000001", message, recipient_incarnation=77, version=self.version)
@@ -87,7 +87,7 @@ class Harness:
         self.iterate()
 
     def heard(self, kind: type[Any]) -> list[Any]:
-        """What the client has said of that kind since this was last asked."""
+        """Return the messages of type `kind` that the client has sent since the last such call."""
         found = [message for _, message in self.said if type(message) is kind]
         self.said = [entry for entry in self.said if type(entry[1]) is not kind]
         return found
@@ -95,7 +95,7 @@ class Harness:
     # Steps that most tests begin with.
 
     def settle(self, address: str = A) -> None:
-        """It has a home, and no session yet."""
+        """Attach the client to a member, without opening its session."""
         self.iterate()
         self.iterate()
         self.hear(welcome(), address=address)
@@ -104,7 +104,7 @@ class Harness:
         assert self.remote.connection.address == address, "it is not attached"
 
     def open(self) -> int:
-        """And a session. Returns its number."""
+        """Attach the client, open its session, and return the session's id."""
         self.settle()
         (submit,) = self.heard(Submit)
         session: int = command(submit.entries[0])[1]
@@ -115,7 +115,7 @@ class Harness:
         return session
 
     def put(self, key: str = "k") -> Any:
-        """Begin a write. Returns the proposal."""
+        """Start a write, and return its proposal."""
         proposal = self.remote.numbering.begin(
             commands.put,
             (key, b"v"),

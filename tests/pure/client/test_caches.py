@@ -1,4 +1,4 @@
-"""What a client's cache has to include before it may be read."""
+"""The minimum revision that a client's cache must reach before it can be read."""
 
 import itertools
 from functools import partial
@@ -12,7 +12,7 @@ from pure.client.scripted_member import Harness
 from support.interruptions import at_line
 
 
-def test_it_never_falls_though_another_thread_raises_it_in_between():
+def test_the_minimum_revision_never_decreases_when_two_threads_raise_it():
     for line in itertools.count():
         caches = Caches(["k"], None)
         if not at_line(line, partial(caches.saw, 7), partial(caches.saw, 5), Caches.saw):
@@ -36,7 +36,7 @@ def harness():
 
 
 def absent_at(harness, index):
-    """Returns the questions that follow from such an answer."""
+    """Simulate a response at log index `index` that reports an absent key. Return the queries that follow."""
     harness.remote.seen.raise_to(index)
     harness.caches.doubt()
     harness.iterate()
@@ -44,7 +44,7 @@ def absent_at(harness, index):
 
 
 def queries(harness):
-    """But for pings, which are no `Query`."""
+    """Return the requests that the client has sent, except pings, which are not tracked as a `Query`."""
     return [ask for ask in harness.heard(QueryRequest) if ask.number in harness.remote.queries._in_flight]
 
 
@@ -67,7 +67,7 @@ def test_a_refused_query_is_retried_after_the_next_response(harness):
     assert len(absent_at(harness, 10)) == 1
 
 
-def test_the_client_may_stop_while_it_asks(harness):
+def test_the_client_may_stop_while_a_query_is_in_flight(harness):
     absent_at(harness, 10)
     harness.remote.end(ClosedError("stopped"))
     assert harness.caches.copy_of("k", 0) is None

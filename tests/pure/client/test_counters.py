@@ -27,7 +27,7 @@ def test_two_nodes_share_no_counter() -> None:
     assert other.recent == ()
 
 
-def test_notes_are_bounded_and_the_newest_kept() -> None:
+def test_only_the_newest_events_are_kept() -> None:
     counters = Counters()
     held = counters.recent
     for number in range(RECENT_MAX + 10):

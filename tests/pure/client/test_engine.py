@@ -43,17 +43,17 @@ from coord.transports.base import GONE as PEER_GONE
 from pure.client.scripted_member import MEMBERS, OPTIONS, A, B, Harness, command, welcome
 
 # ---------------------------------------------------------------------------------------------------------------------
-# A home.
+# Attaching to a member.
 
 
 def test_hello_welcome_attach_and_only_then_commands() -> None:
     harness = Harness()
     harness.put()
     harness.iterate()
-    assert harness.heard(Hello) and not harness.heard(Submit), "it sent commands to nobody in particular"
+    assert harness.heard(Hello) and not harness.heard(Submit), "commands were sent before a member welcomed the client"
     harness.hear(welcome())
     (attach,) = harness.heard(Attach)
-    assert not harness.heard(Submit), "it sends before it knows how its session stands"
+    assert not harness.heard(Submit), "commands were sent before the session's state was known"
     harness.hear(AttachResponse(attach.session, 1, OVER, [], []))
     (submit,) = harness.heard(Submit)
     opening, put = map(command, submit.entries)
@@ -100,14 +100,14 @@ def test_it_leaves_an_unresponsive_member_but_not_an_idle_one() -> None:
         harness.iterate(OPTIONS.keepalive)
         for ask in harness.heard(QueryRequest):
             harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)), address=home)
-    assert harness.remote.connection.selector.attached_address == home, "it left a home that answers"
+    assert harness.remote.connection.selector.attached_address == home, "the client left a responsive member"
     for _ in range(5):
         harness.iterate(OPTIONS.keepalive)
     assert (
         harness.remote.connection.selector.attached_address is None
         and "stopped responding" in harness.remote.connection.selector.report()
     )
-    assert next(iter(harness.peers)) != home, "it goes on with the silent one first"
+    assert next(iter(harness.peers)) != home, "the unresponsive member is tried first"
 
 
 def test_it_leaves_a_member_that_acknowledges_no_renewals() -> None:
@@ -118,11 +118,11 @@ def test_it_leaves_a_member_that_acknowledges_no_renewals() -> None:
         for ask in harness.heard(QueryRequest):
             harness.hear(QueryResponse(ask.number, 1, OK, (0, 0)))
     assert harness.remote.connection.selector.attached_address == A and list(harness.peers) == [A, B], (
-        "it lets go before there is another"
+        "the client detached before it found another member"
     )
     harness.heard(Attach)
     harness.hear(welcome(leader=""), address=B)
-    assert harness.remote.connection.selector.attached_address == A, "that one is of no more use"
+    assert harness.remote.connection.selector.attached_address == A, "the client moved to a member without a leader"
     for _ in range(60):
         harness.iterate(OPTIONS.keepalive)
         for ask in harness.heard(QueryRequest):
@@ -139,7 +139,7 @@ def test_it_leaves_a_member_that_acknowledges_no_renewals() -> None:
 
 
 def test_it_leaves_a_member_that_renews_sessions_but_lags() -> None:
-    """As one does whose disk is full."""
+    """A member with a full disk behaves like this."""
     harness = Harness()
     session = harness.open()
     for age in range(8):
@@ -149,7 +149,7 @@ def test_it_leaves_a_member_that_renews_sessions_but_lags() -> None:
         for ask in harness.heard(QueryRequest):
             harness.hear(QueryResponse(ask.number, 1, OK, (0, age * 1_000_000_000)))
     assert harness.remote.connection.selector.attached_address == A and list(harness.peers) == [A, B], (
-        "it lets go before there is another"
+        "the client detached before it found another member"
     )
     harness.hear(welcome(leader="b", index=harness.remote.seen.value), address=B)
     assert (
@@ -218,27 +218,27 @@ def test_it_resends_everything_to_a_member_that_lost_its_state() -> None:
     harness.put()
     harness.heard(Submit)
     harness.hear(Busy("frame", 0, "hello"))
-    assert harness.heard(Hello), "it does not introduce itself"
+    assert harness.heard(Hello), "the client did not send a new Hello"
     harness.hear(welcome())
     (attach,) = harness.heard(Attach)
     assert (attach.session, attach.applied_index, attach.unanswered) == (session, 5, [1])
     harness.hear(AttachResponse(session, 9, OPEN, [], []))
     (submit,) = harness.heard(Submit)
-    assert [command(entry)[2] for entry in submit.entries] == [1], "not what is unanswered, or more than that"
+    assert [command(entry)[2] for entry in submit.entries] == [1], "only the unanswered command must be resent"
 
 
-def test_nothing_reachable_costs_next_to_nothing() -> None:
+def test_the_loop_rarely_wakes_while_no_member_is_reachable() -> None:
     harness = Harness(A, B)
     harness.put()
     iterations, end = 0, harness.now + 120.0
     while harness.now < end:
         due = harness.iterate()
         harness._events.clear()
-        assert due > harness.now, "a turn is due at once, again and again"
+        assert due > harness.now, "the loop is spinning"
         harness.now = min(due, end)
         iterations += 1
-    # A housekeeping for each heartbeat while a write waits, and a few for each round.
-    assert iterations < 120 / OPTIONS.heartbeat * 1.5, f"{iterations} turns in two minutes"
+    # One iteration for each heartbeat while a write is pending, and a few for each round of connection attempts.
+    assert iterations < 120 / OPTIONS.heartbeat * 1.5, f"{iterations} iterations in two minutes"
 
 
 def test_an_idle_client_sends_few_messages() -> None:
@@ -277,7 +277,7 @@ def test_a_renewal_that_carries_the_age_replaces_the_next_ping() -> None:
     harness.iterate(OPTIONS.keepalive)
     harness.iterate(OPTIONS.keepalive)
     assert len(harness.heard(QueryRequest)) == 1, (
-        "without an answer, only a ping tells whether the home or its leader is gone"
+        "without a response, only a ping shows whether the member or its leader is gone"
     )
 
 
@@ -325,7 +325,7 @@ def test_a_reply_lost_with_its_member_is_requested_from_the_next() -> None:
     harness.heard(Submit)
     harness.hear(AttachResponse(session, 9, OPEN, [(1, (replies.OK, 7, 1))], []), address=B)
     assert harness.told == [(replies.OK, 7, 1)]
-    assert not harness.heard(Submit), "it was done, and is sent again"
+    assert not harness.heard(Submit), "a completed command was resent"
 
 
 def test_a_command_that_a_member_accepted_and_lost_is_resent() -> None:
@@ -352,7 +352,7 @@ def test_a_silently_lost_command_is_eventually_resent() -> None:
             harness.hear(AttachResponse(session, 5, OPEN, [], []))
         if harness.heard(Submit):
             return
-    raise AssertionError("it waits for ever for what nobody has any more")
+    raise AssertionError("the lost command was never resent")
 
 
 def keep_alive(harness: Harness, session: int) -> None:
@@ -403,7 +403,7 @@ def test_no_reply_is_requested_again_while_writes_are_answered_in_order() -> Non
     assert not harness.heard(Attach)
 
 
-def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
+def test_after_a_session_ends_sent_writes_are_unknown_and_unsent_writes_use_the_next_session() -> None:
     harness = Harness()
     session = harness.open()
     harness.put("sent")
@@ -411,9 +411,9 @@ def test_a_session_that_ended_takes_what_was_sent_in_it_along() -> None:
     harness.put("unsent")
     harness.hear(welcome(), address=B)
     harness.hear(AttachResponse(session, 30, OVER, [], []), address=B)
-    assert [type(told) for told in harness.told] == [coord.OutcomeUnknown], "whether it happened is not known"
+    assert [type(told) for told in harness.told] == [coord.OutcomeUnknown], "the outcome of the sent write is unknown"
     attach = harness.heard(Attach)[-1]
-    assert attach.session != session, "it goes on in a session that is over"
+    assert attach.session != session, "the client still uses the ended session"
     harness.heard(Submit)
     harness.hear(AttachResponse(attach.session, 30, OVER, [], []), address=B)
     (submit,) = harness.heard(Submit)
@@ -435,8 +435,8 @@ def test_it_backs_off_from_a_busy_member() -> None:
     (submit,) = harness.heard(Submit)
     harness.hear(Busy("submit", submit.stream, "bytes"))
     proposal = harness.put("later")
-    assert not harness.heard(Submit) and not proposal.sent, "it goes on sending"
-    assert proposal.withdraw(), "what was never sent has certainly not happened"
+    assert not harness.heard(Submit) and not proposal.sent, "the client kept sending to a busy member"
+    assert proposal.withdraw(), "an unsent write can be withdrawn"
     harness.iterate(1.0)
     assert harness.heard(Submit)
 
@@ -446,7 +446,7 @@ def test_a_conflict_includes_an_entry_that_was_too_large_for_the_reply() -> None
     session = harness.open()
     harness.put()
     harness.hear(Replies(session, 8, [(1, (replies.CONFLICT, "k", (None, 7, 7, 1, 0, 0)))]))
-    assert not harness.told, "told without what was found"
+    assert not harness.told, "the conflict was reported without its entry"
     (ask,) = [ask for ask in harness.heard(QueryRequest) if ask.name == "get"]
     assert (ask.arguments, ask.min_index) == (("k",), 8)
     harness.hear(QueryResponse(ask.number, 9, OK, ("k", b"big", 7, 7, 1, 0, 0)))
@@ -474,12 +474,12 @@ def test_a_grant_whose_update_was_lost_is_verified_first() -> None:
     request = harness.acquire()
     harness.heard(Attach)
     harness.hear(Replies(session, 8, [(request.id, (replies.GRANTED, 70, 0))]))
-    assert not harness.told and harness.heard(Attach), "it relies on what may be gone again"
+    assert not harness.told and harness.heard(Attach), "the client trusted a grant that may have ended"
     harness.hear(AttachResponse(session, 9, OPEN, [], [(request.id, HELD, 70, 0, False)]))
     assert request.outcome == GRANTED and request.token == 70
 
 
-def test_a_request_that_is_gone_by_the_time_its_reply_comes_is_asked_again() -> None:
+def test_a_request_that_is_gone_when_its_reply_arrives_is_repeated() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -491,10 +491,10 @@ def test_a_request_that_is_gone_by_the_time_its_reply_comes_is_asked_again() -> 
     )
     assert not harness.told
     harness.iterate()
-    assert request.id != first and harness.heard(Submit), "it waits for what is gone, or believes that it holds it"
+    assert request.id != first and harness.heard(Submit), "the request that is gone was not repeated"
 
 
-def test_a_waiting_request_that_was_granted_while_it_moved_is_granted() -> None:
+def test_a_grant_made_during_a_change_of_member_is_reported() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -508,7 +508,7 @@ def test_a_waiting_request_that_was_granted_while_it_moved_is_granted() -> None:
 
 
 @pytest.mark.parametrize("missed", [True, False])
-def test_news_over_a_gap_is_not_taken_and_the_whole_is_asked_for(missed: bool) -> None:
+def test_a_lock_update_after_a_gap_is_ignored_and_the_full_state_is_requested(missed: bool) -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -526,7 +526,7 @@ def test_the_next_renewal_detects_a_lost_lock_update() -> None:
     (renew,) = harness.heard(Renew)
     harness.heard(Attach)
     harness.hear(Renewed(session, renew.number, True, 1, 44))
-    assert harness.heard(Attach), "nobody would ever tell it of that"
+    assert harness.heard(Attach), "the client did not request the missed update"
 
 
 def test_a_hold_survives_a_change_of_member_and_is_lost_when_it_is_gone() -> None:
@@ -539,12 +539,12 @@ def test_a_hold_survives_a_change_of_member_and_is_lost_when_it_is_gone() -> Non
     harness.iterate()
     harness.hear(welcome(), address=B)
     harness.hear(AttachResponse(session, 20, OPEN, [], [row]), address=B)
-    assert request.state == REQUEST_HELD and harness.told == [request], "it was lost on the way"
+    assert request.state == REQUEST_HELD and harness.told == [request], "the hold was lost in the change of member"
     harness.hear(LockUpdate(session, 20, 25, [(request.id, GONE, 0, 0, False)]), address=B)
     assert harness.told == [request, "gone"]
 
 
-def test_what_waits_since_is_not_gone_by_an_answer_that_comes_late() -> None:
+def test_a_stale_attach_response_does_not_drop_a_newer_waiting_request() -> None:
     harness = Harness()
     session = harness.open()
     request = harness.acquire()
@@ -552,19 +552,19 @@ def test_what_waits_since_is_not_gone_by_an_answer_that_comes_late() -> None:
     harness.hear(Replies(session, 8, [(first, (replies.WAITING,))]))
     harness.hear(AttachResponse(session, 7, OPEN, [], []))
     assert request.id == first and harness.remote.machine.locks.waiting(session, first), (
-        "it asks twice, and leaves one behind"
+        "the request was repeated, which leaves a duplicate in the queue"
     )
     harness.hear(AttachResponse(session, 9, OPEN, [], []))
     harness.iterate()
-    assert request.id != first, "it is gone, and nothing follows"
+    assert request.id != first, "the request is gone, but was not repeated"
     harness.hear(AttachResponse(session, 20, OPEN, [], []), Replies(session, 15, [(request.id, (replies.WAITING,))]))
     harness.iterate()
     assert not harness.remote.machine.locks.waiting(session, request.id), (
-        "a reply that comes late counts for more than it can"
+        "a late reply overrode a newer attach response"
     )
 
 
-def test_parts_of_an_answer_count_only_together() -> None:
+def test_the_parts_of_an_attach_response_are_applied_only_together() -> None:
     harness = Harness()
     session = harness.open()
     one, other = harness.acquire("one"), harness.acquire("other")
@@ -585,14 +585,14 @@ def test_parts_of_an_answer_count_only_together() -> None:
 # The lease.
 
 
-def test_the_lease_runs_from_the_sending_of_what_was_acknowledged() -> None:
+def test_the_lease_counts_from_when_the_acknowledged_renewal_was_sent() -> None:
     harness = Harness()
     session = harness.open()
     harness.iterate(OPTIONS.keepalive)
     sent_at, (renew,) = harness.now, harness.heard(Renew)
     harness.iterate(0.15)
     harness.hear(Renewed(session, renew.number, True, 1, 0))
-    assert harness.remote.lease.confirmed_at == sent_at, "it counts from the answer"
+    assert harness.remote.lease.confirmed_at == sent_at, "the lease counts from the response"
     assert harness.remote.lease.state(harness.now) == VALID
     assert harness.remote.lease.state(sent_at + OPTIONS.lease + 0.001) == SUSPENDED
 
@@ -611,7 +611,7 @@ def test_a_hold_ends_with_the_lease_regardless_of_the_member() -> None:
         harness.iterate(0.1)
         for ask in harness.heard(QueryRequest):
             harness.hear(QueryResponse(ask.number, 8, OK, (0, 0)))
-    assert not request.lease.is_valid(harness.now), "nobody has acknowledged a renewal, and it holds on"
+    assert not request.lease.is_valid(harness.now), "the hold is valid although no renewal was acknowledged"
 
 
 def test_a_session_ends_immediately_when_the_leader_reports_its_end() -> None:
@@ -625,10 +625,10 @@ def test_a_session_ends_immediately_when_the_leader_reports_its_end() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Questions.
+# Queries.
 
 
-def test_what_is_read_next_is_at_least_as_new_as_anything_seen() -> None:
+def test_a_read_is_at_least_as_new_as_anything_the_client_has_seen() -> None:
     harness = Harness()
     session = harness.open()
     harness.hear(LockUpdate(session, 0, 50, []))
@@ -675,7 +675,7 @@ def test_it_learns_the_leader_from_its_member() -> None:
     assert harness.remote.connection.leader == "b"
 
 
-def test_the_end_answers_everybody() -> None:
+def test_stopping_completes_every_pending_call() -> None:
     harness = Harness()
     harness.open()
     harness.put("sent")

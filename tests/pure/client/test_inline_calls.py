@@ -75,7 +75,7 @@ def test_a_query_completes_without_a_loop_iteration(harness):
     assert harness.remote.seen.value == 12
 
 
-def test_a_write_overtakes_no_other(harness):
+def test_an_inline_write_never_overtakes_another_write(harness):
     harness.put()
     assert inline_calls.address_for(harness.remote, begin(harness)) is None
 
@@ -83,7 +83,7 @@ def test_a_write_overtakes_no_other(harness):
 @pytest.mark.parametrize(
     ("maker", "arguments"), [(commands.close_session, ()), (commands.put, ("k", b"v" * INLINE_ENTRY_BYTES_MAX))]
 )
-def test_other_commands_go_the_general_way(harness, maker, arguments):
+def test_other_commands_use_the_general_path(harness, maker, arguments):
     assert inline_calls.address_for(harness.remote, begin(harness, maker, arguments)) is None
 
 
@@ -172,7 +172,7 @@ def test_the_loop_takes_over_the_call_of_a_paused_caller(harness):
     assert inline_calls.answer_in(harness.remote, put, from_home(answer)) == DONE
 
 
-def test_one_whose_session_has_ended_is_not_done_again_in_the_next(harness):
+def test_an_inline_write_whose_session_ended_is_not_repeated_in_the_next(harness):
     put = begin(harness)
     send(harness, put)
     harness.hear(AttachResponse(put.session, 20, OVER, [], []))
@@ -184,7 +184,7 @@ def test_one_whose_session_has_ended_is_not_done_again_in_the_next(harness):
     assert [type(told) for told in harness.told] == [coord.OutcomeUnknown]
 
 
-def test_one_that_the_stop_overtakes_is_not_said_to_have_had_no_effect(harness):
+def test_an_inline_write_interrupted_by_a_stop_has_an_unknown_outcome(harness):
     put = begin(harness)
     send(harness, put)
     harness.remote.close_session()
@@ -194,7 +194,7 @@ def test_one_that_the_stop_overtakes_is_not_said_to_have_had_no_effect(harness):
     assert [type(told) for told in harness.told] == [coord.OutcomeUnknown]
 
 
-def test_writes_that_end_meanwhile_are_acknowledged_after_it(harness):
+def test_later_writes_are_acknowledged_only_after_the_inline_write(harness):
     put = begin(harness)
     send(harness, put)
     later, numbering = harness.put(), harness.remote.numbering

@@ -27,12 +27,12 @@ def test_the_defaults_are_those_of_the_specification() -> None:
     assert OPTIONS.keepalive + OPTIONS.election_timeout[1] + 1.0 <= OPTIONS.jeopardy
 
 
-def test_nothing_is_held_before_the_group_has_the_session() -> None:
+def test_a_lease_is_invalid_until_its_session_is_open() -> None:
     lease = Lease(7, OPTIONS)
     assert lease.state(0.0) == SUSPENDED
     assert not lease.is_valid(0.0)
     assert lease.remaining(1e9) == 0.0
-    assert not lease.lapsed(1e9), "there is nothing to give up yet"
+    assert not lease.lapsed(1e9), "a lease that has not started cannot lapse"
     assert lease.changes_at(0.0) == math.inf
 
 
@@ -53,20 +53,20 @@ def test_states_follow_the_clock_alone(age: float, state: str, stands: bool) -> 
     assert lease.remaining(age) == pytest.approx(max(0.0, LENGTH - age))
 
 
-def test_it_counts_from_the_sending_whenever_the_answer_comes() -> None:
+def test_a_lease_counts_from_when_the_renewal_was_sent() -> None:
     lease = begun(0.0)
-    lease.confirm(3.0)  # the answer comes much later; nobody asks when
+    lease.confirm(3.0)  # the send time, however late the response arrives
     assert lease.remaining(8.0) == pytest.approx(3.0 + LENGTH - 8.0)
 
 
-def test_an_answer_that_was_overtaken_takes_nothing_back() -> None:
+def test_an_out_of_order_response_does_not_shorten_the_lease() -> None:
     lease = begun(0.0)
     lease.confirm(5.0)
     lease.confirm(4.0)
     assert lease.confirmed_at == 5.0
 
 
-def test_an_answer_after_the_end_brings_it_back_and_after_the_end_for_good_does_not() -> None:
+def test_a_renewal_revives_a_suspended_lease_but_not_an_expired_one() -> None:
     lease = begun(0.0)
     assert lease.state(20.0) == SUSPENDED
     lease.confirm(19.0)
@@ -84,25 +84,25 @@ def test_an_owner_that_ran_late_is_in_jeopardy_until_it_is_answered() -> None:
     assert lease.state(1.0) == VALID
 
 
-def test_running_late_before_the_session_was_open_is_no_jeopardy() -> None:
-    """As in a start that applies a long log."""
+def test_a_delay_before_the_session_opens_causes_no_jeopardy() -> None:
+    """This happens when a member applies a long log at its start."""
     lease = Lease(7, OPTIONS)
     lease.late = True
     lease.begin(requested_at=1.0, now=1.1)
     assert lease.state(1.1) == VALID
 
 
-def test_it_lapses_a_grace_after_its_end() -> None:
+def test_a_lease_lapses_one_grace_period_after_its_end() -> None:
     lease = begun(0.0)
     lapses = LENGTH + OPTIONS.session_grace
     assert [lease.lapsed(at) for at in (lapses - 0.01, lapses)] == [False, True]
 
 
-def test_a_session_found_open_late_is_not_given_up_at_once() -> None:
+def test_a_session_that_opens_late_does_not_lapse_immediately() -> None:
     lease = Lease(7, OPTIONS)
     lease.begin(requested_at=0.0, now=500.0)
-    assert not lease.is_valid(500.0), "the lease counts from when it was asked for"
-    assert not lease.lapsed(500.0), "giving it up counts from when it was found"
+    assert not lease.is_valid(500.0), "the lease counts from the request"
+    assert not lease.lapsed(500.0), "the grace period counts from when the session was seen open"
     lease.confirm(500.0)
     assert lease.is_valid(501.0)
 
@@ -113,11 +113,11 @@ def test_every_change_is_announced() -> None:
         now = at
         seen.append(lease.state(now))
     assert seen == [JEOPARDY, SUSPENDED, SUSPENDED]
-    assert lease.lapsed(now), "the last change is that it may be given up"
+    assert lease.lapsed(now), "the last change is the lapse"
 
 
-def test_the_owner_stops_before_the_leader_may_end_it_whatever_is_late() -> None:
-    """`lease_sim`: both clocks off by the bound in either direction, any delay of request and answer."""
+def test_the_owners_lease_ends_before_the_leader_can_expire_the_session() -> None:
+    """Both clocks drift by the maximum in either direction, and the request and the response have random delays."""
     rng = random.Random(1)
     for _ in range(20_000):
         owner_rate, leader_rate = rng.choice([1 - DRIFT, 1, 1 + DRIFT]), rng.choice([1 - DRIFT, 1, 1 + DRIFT])
@@ -128,4 +128,4 @@ def test_the_owner_stops_before_the_leader_may_end_it_whatever_is_late() -> None
         lease.begin(-1e6, -1e6)
         lease.confirm(sent * owner_rate)
         ended = received + TTL / leader_rate
-        assert not lease.is_valid(ended * owner_rate), f"held at {ended}, when it is ended; answered at {answered}"
+        assert not lease.is_valid(ended * owner_rate), f"valid at the expiry ({ended}); answered at {answered}"

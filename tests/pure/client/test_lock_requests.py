@@ -30,7 +30,7 @@ TTL = 10_000_000_000
 
 
 class Replica:
-    """A member whose commands go out, are done and are answered when the test says so."""
+    """A fake member. The test decides when commands are sent, applied and answered."""
 
     def __init__(self) -> None:
         self.options = OPTIONS
@@ -42,7 +42,8 @@ class Replica:
         self.requests = LockRequests(self)
         self.room = True
         self.failure: coord.CoordError | None = None
-        #: Not yet given to a leader; given, and not yet done; done, so that a copy may come late.
+        #: Commands that are unsent (`outbox`), sent but not applied (`flying`), and applied (`done`, kept to replay as
+        #: late duplicates).
         self.outbox: list[Proposal] = []
         self.flying: list[Proposal] = []
         self.done: list[bytes] = []
@@ -53,7 +54,7 @@ class Replica:
         self.apply(commands.open_session(OTHER, "other", 9, TTL))
         self.open()
 
-    # What Requests uses.
+    # The interface that LockRequests uses.
 
     def submit(self, maker: Maker, arguments: tuple[Any, ...], done: Callable[[Any], None]) -> bool:
         if not self.room or self.failure is not None:
@@ -69,7 +70,7 @@ class Replica:
     def defer(self, function: Callable[..., Any], *arguments: Any) -> None:
         self.answers.append(partial(function, *arguments))
 
-    # What the test does.
+    # Controls for the tests.
 
     def open(self) -> None:
         self.apply(commands.open_session(self.lease.session, "me", 1, TTL, self.machine.session_of("me")))
@@ -84,7 +85,7 @@ class Replica:
         return self.machine.apply(self._index, 1, self._index, command)
 
     def commit(self) -> None:
-        """Do what was sent. The answers wait for the end of the turn."""
+        """Apply the sent commands. Their replies are queued until `answer` is called."""
         flying, self.flying = self.flying, []
         for proposal in flying:
             payload = next(iter(make_batch(COMMANDS, 1, 1, 0, [proposal.entry], 1).payloads()))
@@ -111,7 +112,7 @@ class Replica:
             call()
 
     def settle_down(self) -> None:
-        """Turns until nothing follows any more."""
+        """Run enough loop iterations for all pending work to finish."""
         for _ in range(20):
             self.requests.housekeep()
             self.send()
@@ -119,7 +120,7 @@ class Replica:
             self.answer()
 
     def other(self, name: str, **arguments: Any) -> Callable[[], None]:
-        """Another member asks for the lock, and is granted it or waits. Returns its release."""
+        """Request the lock for another member, which gets it or waits. Return a function that releases it."""
         self._sequence += 1
         sequence = self._sequence
         options = {"shared": False, "permits": 1, "priority": 0, "wait": True, "delay": 0, **arguments}
@@ -136,7 +137,7 @@ class Replica:
         return release
 
     def expire(self) -> None:
-        """The group ends this member's session, and it sees so."""
+        """Expire this member's session in the state machine."""
         self.apply(commands.expire_session(self.lease.session, 1))
 
     def renew(self, reason: str) -> None:
@@ -176,7 +177,7 @@ class Replica:
 
 
 class Asked(LockRequest):
-    """A request that remembers what it was told."""
+    """A request that records its outcomes and losses."""
 
     __slots__ = ("told_of", "losses")
 
@@ -210,14 +211,14 @@ def granted(replica: Replica, **arguments: Any) -> Asked:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The plain way.
+# The normal case.
 
 
 def test_a_free_lock_is_granted_in_one_iteration(replica: Replica) -> None:
     request = ask(replica, value=b"v")
     replica.send()
     replica.commit()
-    assert request.told_of == [], "answers are given out at the end of the turn"
+    assert request.told_of == [], "replies are delivered at the end of the iteration"
     replica.answer()
     assert request.told_of == ["granted"]
     hold = replica.machine.locks.hold(request.session, request.id)
@@ -244,7 +245,7 @@ def test_a_grant_in_the_same_iteration_as_the_wait_reply_is_not_missed(replica: 
     replica.send()
     replica.commit()
     release()
-    replica.publish()  # the event comes, and the answer is not yet given out
+    replica.publish()  # the grant event arrives before the reply is delivered
     replica.answer()
     assert request.told_of == ["granted"]
 
@@ -260,7 +261,7 @@ def test_a_release_is_answered_and_leaves_nothing(replica: Replica) -> None:
     assert heard[1:] == [(replies.NOT_HELD,)]
 
 
-def test_what_does_not_wait_is_denied(replica: Replica) -> None:
+def test_a_non_blocking_request_for_a_held_lock_is_denied(replica: Replica) -> None:
     replica.other("lock")
     request = ask(replica, wait=False)
     replica.settle_down()
@@ -277,7 +278,7 @@ def test_what_does_not_wait_is_denied(replica: Replica) -> None:
         (coord.ClosedError("closed"), coord.ClosedError, "closed"),
     ],
 )
-def test_a_refusal_is_the_exception_it_means(
+def test_each_refusal_becomes_its_exception(
     replica: Replica, reply: Any, kind: type[coord.CoordError], text: str
 ) -> None:
     request = ask(replica)
@@ -382,7 +383,7 @@ WAYS = [
 
 
 @pytest.mark.parametrize("bring", WAYS)
-def test_whatever_state_it_is_in_nothing_is_left_of_what_is_abandoned(
+def test_an_abandoned_request_leaves_nothing_behind_in_any_state(
     replica: Replica, bring: Callable[[Replica], Asked]
 ) -> None:
     request = bring(replica)
@@ -392,7 +393,7 @@ def test_whatever_state_it_is_in_nothing_is_left_of_what_is_abandoned(
     replica.room = True
     replica.settle_down()
     assert (replica.left(), len(replica.requests), request.state) == ([], 0, "over")
-    assert (request.told_of, request.losses) == (told, []), "it is told nothing any more"
+    assert (request.told_of, request.losses) == (told, []), "an abandoned request gets no more callbacks"
     assert len(replica.numbering) == 0
     for copy in replica.done:
         replica.apply(copy)
@@ -400,15 +401,15 @@ def test_whatever_state_it_is_in_nothing_is_left_of_what_is_abandoned(
 
 
 @pytest.mark.parametrize("bring", [_new, _no_room, _unsent])
-def test_what_was_never_sent_is_withdrawn_without_a_word(replica: Replica, bring: Callable[[Replica], Asked]) -> None:
+def test_an_unsent_request_is_withdrawn_without_a_command(replica: Replica, bring: Callable[[Replica], Asked]) -> None:
     replica.requests.abandon(bring(replica))
     replica.room = True
     replica.settle_down()
     assert replica.done == []
 
 
-def test_an_acquire_that_comes_after_its_cancelling_is_not_done(replica: Replica) -> None:
-    held_back = ask(replica, name="earlier")  # an open number below keeps the low water down
+def test_an_acquire_that_arrives_after_its_cancellation_has_no_effect(replica: Replica) -> None:
+    held_back = ask(replica, name="earlier")  # an earlier unanswered command keeps the low-water mark down
     request = _sent(replica)
     acquire = replica.flying.pop()
     replica.requests.abandon(request)
@@ -418,7 +419,7 @@ def test_an_acquire_that_comes_after_its_cancelling_is_not_done(replica: Replica
     assert replica.left() == []
 
 
-def test_the_cancelling_is_repeated_until_it_is_answered(replica: Replica) -> None:
+def test_a_cancellation_is_repeated_until_it_is_answered(replica: Replica) -> None:
     request = _waiting(replica)
     replica.requests.abandon(request)
     (cancelling,) = replica.outbox
@@ -429,7 +430,7 @@ def test_the_cancelling_is_repeated_until_it_is_answered(replica: Replica) -> No
     assert (replica.left(), len(replica.requests)) == ([], 0)
 
 
-def test_one_of_the_two_wins_when_the_grant_and_the_deadline_meet(replica: Replica) -> None:
+def test_a_race_between_the_grant_and_the_deadline_has_one_winner(replica: Replica) -> None:
     request = _sent(replica)
     replica.commit()
     assert request.take_claim(), "the caller is first"
@@ -442,7 +443,7 @@ def test_one_of_the_two_wins_when_the_grant_and_the_deadline_meet(replica: Repli
     assert replica.left() == []
 
     request = granted(replica)
-    assert not request.take_claim(), "the loop was first, so the caller finds all it needs"
+    assert not request.take_claim(), "the loop won, so the caller must get the complete grant"
     assert (request.outcome, request.lease) == ("granted", replica.lease)
 
 
@@ -450,7 +451,7 @@ def test_the_next_in_the_queue_is_served_when_one_gives_up(replica: Replica) -> 
     release = replica.other("lock", shared=True)
     first, second = ask(replica), ask(replica, shared=True)
     replica.settle_down()
-    assert second.told_of == [], "it came after one that is exclusive"
+    assert second.told_of == [], "the shared request is queued behind an exclusive one"
     replica.requests.abandon(first)
     replica.settle_down()
     assert second.told_of == ["granted"]
@@ -490,13 +491,13 @@ def test_a_reply_and_the_end_of_its_session_in_one_iteration(replica: Replica) -
     replica.publish()
     assert request.told_of == []
     replica.answer()
-    assert request.told_of == [], "what the reply granted is gone"
-    assert [proposal.maker for proposal in replica.outbox] == [request.make], "asked again in the same turn"
+    assert request.told_of == [], "the grant in the reply ended with its session"
+    assert [proposal.maker for proposal in replica.outbox] == [request.make], "repeated in the same iteration"
     replica.settle_down()
     assert (request.told_of, request.session) == (["granted"], 2)
 
 
-def test_a_denial_is_one_though_its_session_has_ended_since(replica: Replica) -> None:
+def test_a_denial_is_reported_even_if_its_session_has_ended(replica: Replica) -> None:
     replica.other("lock")
     request = ask(replica, wait=False)
     replica.send()
@@ -507,7 +508,7 @@ def test_a_denial_is_one_though_its_session_has_ended_since(replica: Replica) ->
     assert request.told_of == ["denied"]
 
 
-def test_what_was_held_is_lost_once_and_a_release_says_so(replica: Replica) -> None:
+def test_a_loss_is_reported_once_and_a_later_release_returns_not_held(replica: Replica) -> None:
     heard: list[Any] = []
     request = granted(replica)
     replica.expire()
@@ -519,7 +520,7 @@ def test_what_was_held_is_lost_once_and_a_release_says_so(replica: Replica) -> N
     assert (request.losses, replica.left(), len(replica.requests)) == (["expired"], [], 0)
 
 
-def test_a_leader_that_says_so_before_the_log_does_is_enough(replica: Replica) -> None:
+def test_a_hold_is_lost_as_soon_as_the_leader_reports_the_expiry(replica: Replica) -> None:
     request = granted(replica)
     replica.lease.ended = "expired"
     replica.requests.lease_state(EXPIRED)
@@ -559,7 +560,7 @@ def test_the_end_of_the_session_completes_a_pending_cancellation(replica: Replic
 def test_a_session_given_up_while_the_group_may_still_have_it(
     replica: Replica, bring: Callable[[Replica], Asked]
 ) -> None:
-    """What was sent in it may have happened or not; the next session supersedes it."""
+    """Commands of the abandoned session may or may not have taken effect. The next session supersedes it."""
     request = bring(replica)
     replica.lose_sent()
     replica.renew("lapsed")
@@ -572,7 +573,7 @@ def test_a_session_given_up_while_the_group_may_still_have_it(
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# A lease that does not stand.
+# An invalid lease.
 
 
 def test_a_grant_is_reported_only_once_the_lease_is_valid(replica: Replica) -> None:
@@ -597,7 +598,7 @@ def test_a_renewal_in_the_iteration_of_the_grant_is_enough(replica: Replica) -> 
     replica.now = OPTIONS.lease + 1
     release()
     replica.publish()
-    replica.lease.confirm(replica.now)  # nobody tells of it: the state is what it was before the turn
+    replica.lease.confirm(replica.now)  # no callback: the state is the same as before this iteration
     replica.answer()
     assert request.told_of == ["granted"]
 
@@ -625,7 +626,7 @@ def test_a_snapshot_that_skipped_the_grant(replica: Replica) -> None:
     request = ask(replica)
     replica.settle_down()
     release()
-    replica.machine.take_lock_events()  # the entries never come here
+    replica.machine.take_lock_events()  # the snapshot skips these entries
     replica.requests.jumped()
     replica.answer()
     assert request.told_of == ["granted"]
@@ -641,7 +642,7 @@ def test_a_snapshot_that_skipped_the_answer(replica: Replica) -> None:
     replica.settle(request.id, replica.machine.remembered_reply(1, request.id))
     replica.requests.jumped()
     replica.answer()
-    assert request.told_of == ["granted"], "the remembered reply says that it waits; the table knows better"
+    assert request.told_of == ["granted"], "the lock table overrides the remembered WAITING reply"
 
 
 def test_a_snapshot_that_skipped_the_end_of_the_session(replica: Replica) -> None:
@@ -660,7 +661,7 @@ def test_a_snapshot_that_skipped_the_end_of_the_session(replica: Replica) -> Non
     assert waiting.told_of == ["granted"]
 
 
-def test_a_hold_that_the_group_has_no_more_is_lost(replica: Replica) -> None:
+def test_a_hold_missing_from_the_lock_table_is_lost(replica: Replica) -> None:
     request = granted(replica)
     replica.apply(commands.cancel(1, 100, 99, "lock", request.id))
     replica.publish()
@@ -668,7 +669,7 @@ def test_a_hold_that_the_group_has_no_more_is_lost(replica: Replica) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The end of the member.
+# Stopping the member.
 
 
 @pytest.mark.parametrize("bring", [_no_room, _unsent, _sent, _done_and_unanswered, _waiting, _granted_and_untold])
@@ -681,7 +682,7 @@ def test_a_waiter_gets_the_reason_when_the_member_stops(replica: Replica, bring:
     assert (request.losses, len(replica.requests)) == ([], 0)
 
 
-def test_when_the_member_stops_what_is_held_is_lost(replica: Replica) -> None:
+def test_holds_are_lost_when_the_member_stops(replica: Replica) -> None:
     heard: list[Any] = []
     request = granted(replica)
     replica.end(coord.ClosedError("stopped"))
@@ -704,7 +705,7 @@ def test_a_release_reports_its_known_outcome_when_the_member_stops(
     assert request.losses == []
 
 
-def test_after_the_end_nothing_is_asked(replica: Replica) -> None:
+def test_a_request_after_a_failure_is_refused_without_a_command(replica: Replica) -> None:
     replica.end(coord.StorageError("the disk failed"))
     request = ask(replica)
     assert request.told_of == ["refused"]
@@ -713,10 +714,10 @@ def test_after_the_end_nothing_is_asked(replica: Replica) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# No room, and two things at once.
+# Backpressure, and overlapping operations.
 
 
-def test_what_there_is_no_room_for_waits_in_order(replica: Replica) -> None:
+def test_commands_wait_in_order_while_there_is_no_room(replica: Replica) -> None:
     held = granted(replica)
     replica.room = False
     heard: list[Any] = []
@@ -726,7 +727,7 @@ def test_what_there_is_no_room_for_waits_in_order(replica: Replica) -> None:
     assert (heard, replica.outbox) == ([], [])
     replica.room = True
     third = ask(replica)
-    replica.publish()  # room comes with answers, and is used at once
+    replica.publish()  # replies free up room, which is used immediately
     makers = [proposal.maker for proposal in replica.outbox]
     assert makers == [commands.release, first.make, second.make, third.make]
     replica.settle_down()
@@ -745,7 +746,7 @@ def test_a_downgrade_changes_token_and_mode(replica: Replica) -> None:
 
 
 def test_a_release_right_behind_a_downgrade_still_releases(replica: Replica) -> None:
-    """It names a token that is old by the time it is done."""
+    """The release has the token from before the downgrade, which is outdated when the release is applied."""
     heard: list[Any] = []
     request = granted(replica)
     replica.requests.downgrade(request, lambda reply: None)
@@ -784,11 +785,11 @@ def test_a_lock_observer_is_called_once_for_each_step(replica: Replica) -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Anything, in any order.
+# Random sequences of events.
 
 
 def _moves(replica: Replica, rng: random.Random, live: list[Asked]) -> Iterator[Callable[[], object]]:
-    """One of everything that can happen next."""
+    """Yield an endless random sequence of possible events."""
     others: list[Callable[[], None]] = []
 
     def begin() -> None:
@@ -838,7 +839,7 @@ def _moves(replica: Replica, rng: random.Random, live: list[Asked]) -> Iterator[
         yield rng.choice(rng.choice((usual, steps, steps, seldom if rng.random() < 0.3 else steps)))
 
 
-def test_anything_in_any_order_leaves_what_it_should() -> None:
+def test_random_event_sequences_keep_requests_and_lock_table_consistent() -> None:
     for seed in seeds(60):
         anything_in_any_order(seed)
 
@@ -851,14 +852,14 @@ def anything_in_any_order(seed: int) -> None:
         next(moves)()
         assert all(len(request.told_of) <= 1 and len(request.losses) <= 1 for request in live)
         assert all(not request.losses or request.told_of == ["granted"] for request in live)
-    # Nothing stands in the way any more: the others go, and time is good.
+    # Remove all obstacles: make room, expire the other session, and keep the lease valid.
     replica.room = True
     replica.apply(commands.expire_session(OTHER, 1))
     for _ in range(3):
         replica.lease.confirm(replica.now)
         replica.apply(commands.tick())
         replica.settle_down()
-    # Each that is not over is in the table, with what it believes of itself; and nothing else is.
+    # The lock table has exactly the unfinished requests, each in the state that the request reports.
     alive = {(request.session, request.id): request for request in live if request.state != "over"}
     assert len(replica.requests) == len(alive)
     locks = replica.machine.locks
@@ -869,7 +870,7 @@ def anything_in_any_order(seed: int) -> None:
         assert (request.state, request.told_of) == (("held", ["granted"]) if name in holds else ("waiting", []))
         if name in holds:
             assert (request.token, request.shared) == (holds[name].token, holds[name].shared)
-    # Let go of everything, and nothing is left.
+    # Abandoning every request must leave nothing behind.
     for request in live:
         replica.requests.abandon(request)
     replica.settle_down()

@@ -26,7 +26,7 @@ FOREVER = float("inf")
 
 
 def begin(numbering: Numbering, *arguments: Any, timeout: float = 0.0, most: int = 10_000) -> Proposal | None:
-    """A put of "k" that nobody waits for, unless told otherwise."""
+    """Start a put whose reply is ignored. The key is "k", unless `arguments` are passed."""
     return numbering.begin(
         commands.put,
         arguments or ("k", encode_value(0)),
@@ -77,11 +77,11 @@ def test_sequences_count_from_one_and_the_low_water_follows_the_oldest_open(numb
     for sequence in (3, 4, 5):
         numbering.end(sequence)
     assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (6, 5)
-    assert numbering.end(3) is None, "answered once"
+    assert numbering.end(3) is None, "a command can end only once"
 
 
 def test_the_window_bounds_what_is_open(numbering: Numbering) -> None:
-    """However few are open, a number may not run further ahead of the oldest than the group remembers replies."""
+    """Even with few open commands, the newest may lead the oldest only by the number of replies the group keeps."""
     oldest = begun(numbering, 1)[0]
     for _ in range(WINDOW - 1):
         for proposal in begun(numbering, 1):
@@ -92,7 +92,7 @@ def test_the_window_bounds_what_is_open(numbering: Numbering) -> None:
     assert begin(numbering) is not None
 
 
-def test_every_number_of_a_full_window_is_a_good_command(numbering: Numbering) -> None:
+def test_every_command_of_a_full_window_is_valid(numbering: Numbering) -> None:
     for proposal in begun(numbering, WINDOW):
         command_checks.decode(payload(proposal))
     assert begin(numbering) is None
@@ -103,7 +103,7 @@ def test_a_bound_on_open_proposals(numbering: Numbering) -> None:
     assert begin(numbering, most=1) is None
 
 
-def test_room_is_waited_for(numbering: Numbering) -> None:
+def test_begin_waits_for_room_in_the_window(numbering: Numbering) -> None:
     begun(numbering, WINDOW)
     got: list[Proposal | None] = []
     waiter = threading.Thread(target=lambda: got.append(begin(numbering, timeout=1000.0)))
@@ -113,7 +113,7 @@ def test_room_is_waited_for(numbering: Numbering) -> None:
     assert [proposal and proposal.sequence for proposal in got] == [WINDOW + 1]
 
 
-def test_what_cannot_be_encoded_leaves_no_hole(numbering: Numbering) -> None:
+def test_an_encoding_failure_leaves_no_gap(numbering: Numbering) -> None:
     with pytest.raises(OverflowError):
         begin(numbering, "k", encode_value(0), False, 1 << 80)
     with pytest.raises(QuotaExceeded, match="max_batch_bytes"):
@@ -123,8 +123,8 @@ def test_what_cannot_be_encoded_leaves_no_hole(numbering: Numbering) -> None:
     assert command_checks.decode(payload(begun(numbering, 1)[0]))[2:4] == (3, 2)
 
 
-def test_numbers_of_many_threads_have_no_gap_and_no_double(numbering: Numbering) -> None:
-    """They begin more than fit, so they wait for each other, and no number leaves the window."""
+def test_many_threads_get_sequence_numbers_without_gaps_or_duplicates(numbering: Numbering) -> None:
+    """The threads start more commands than fit into the window, so they must wait, and every number stays valid."""
     count, found = 2 * WINDOW, deque[int]()
 
     def work() -> None:
@@ -158,7 +158,7 @@ def test_a_new_session_reencodes_queued_commands_first_and_the_rest_later(number
     assert command_checks.decode(payload(coming))[1:3] == (8, 2)
 
 
-def test_unanswered_is_what_was_queued_oldest_first(numbering: Numbering, outbox: Outbox) -> None:
+def test_unanswered_returns_the_queued_proposals_oldest_first(numbering: Numbering, outbox: Outbox) -> None:
     first, second, third = begun(numbering, 3)
     outbox.add(third)
     outbox.add(first)
@@ -168,10 +168,10 @@ def test_unanswered_is_what_was_queued_oldest_first(numbering: Numbering, outbox
     assert second.queued is False
 
 
-# -- who wins: the loop that sends, or the caller that gives up
+# -- the race between the loop that sends and the caller that withdraws
 
 
-def test_given_up_before_it_is_sent_it_never_is(numbering: Numbering, outbox: Outbox) -> None:
+def test_a_proposal_withdrawn_before_sending_is_never_sent(numbering: Numbering, outbox: Outbox) -> None:
     given_up, kept = begun(numbering, 2)
     outbox.add(given_up)
     outbox.add(kept)
@@ -179,7 +179,9 @@ def test_given_up_before_it_is_sent_it_never_is(numbering: Numbering, outbox: Ou
     assert sent_in(outbox) == [kept.entry]
 
 
-def test_given_up_after_it_is_sent_it_may_happen_but_is_not_sent_again(numbering: Numbering, outbox: Outbox) -> None:
+def test_a_proposal_withdrawn_after_sending_may_take_effect_but_is_not_resent(
+    numbering: Numbering, outbox: Outbox
+) -> None:
     (proposal,) = begun(numbering, 1)
     outbox.add(proposal)
     assert sent_in(outbox) == [proposal.entry]
@@ -190,7 +192,7 @@ def test_given_up_after_it_is_sent_it_may_happen_but_is_not_sent_again(numbering
     assert proposal.may_be_sent() is False
 
 
-def test_giving_up_twice_is_as_certain_as_once(numbering: Numbering) -> None:
+def test_a_withdrawn_proposal_cannot_be_claimed_for_sending(numbering: Numbering) -> None:
     (proposal,) = begun(numbering, 1)
     assert proposal.withdraw() is True
     assert proposal.may_be_sent() is False
@@ -215,10 +217,10 @@ def test_the_race_has_exactly_one_winner(numbering: Numbering) -> None:
         assert won["caller"] != won["loop"]
 
 
-# -- the outbox, towards this member's own core
+# -- the outbox, when this member is the leader
 
 
-def test_to_the_own_core_in_order_and_refused_ones_stay(numbering: Numbering, outbox: Outbox) -> None:
+def test_local_proposals_keep_their_order_and_stay_queued_if_refused(numbering: Numbering, outbox: Outbox) -> None:
     proposals = begun(numbering, 3)
     for proposal in proposals:
         outbox.add(proposal)
@@ -236,7 +238,7 @@ def test_to_the_own_core_in_order_and_refused_ones_stay(numbering: Numbering, ou
     assert not outbox
 
 
-def test_prune_lets_go_of_what_was_given_up_and_of_nothing_else(numbering: Numbering, outbox: Outbox) -> None:
+def test_prune_removes_only_withdrawn_proposals(numbering: Numbering, outbox: Outbox) -> None:
     outbox.add(b"opening")
     kept, given_up, also_kept = begun(numbering, 3)
     for proposal in (kept, given_up, also_kept):
@@ -246,7 +248,7 @@ def test_prune_lets_go_of_what_was_given_up_and_of_nothing_else(numbering: Numbe
     assert sent_in(outbox) == [b"opening", kept.entry, also_kept.entry]
 
 
-# -- the outbox, towards a remote leader
+# -- the outbox, when the leader is remote
 
 
 def test_entries_are_numbered_in_a_stream(numbering: Numbering, outbox: Outbox) -> None:
@@ -262,7 +264,7 @@ def test_entries_are_numbered_in_a_stream(numbering: Numbering, outbox: Outbox) 
     assert outbox.deadline() == FOREVER
 
 
-def test_what_is_not_taken_is_sent_again_from_there(numbering: Numbering, outbox: Outbox) -> None:
+def test_unacknowledged_entries_are_resent(numbering: Numbering, outbox: Outbox) -> None:
     first, second = begun(numbering, 2)
     outbox.add(first)
     outbox.add(second)
@@ -293,26 +295,26 @@ def test_nothing_is_sent_again_while_the_leader_makes_progress(numbering: Number
         outbox.taken(100, count, 0.9 * count)
 
 
-def test_a_leader_that_has_lost_the_thread_is_found_out(numbering: Numbering, outbox: Outbox) -> None:
+def test_a_leader_that_lost_the_stream_is_detected(numbering: Numbering, outbox: Outbox) -> None:
     for proposal in begun(numbering, 2):
         outbox.add(proposal)
     sent_in(outbox)
     outbox.taken(100, 2, 0.0)
     assert outbox.taken(100, 1, 0.0) is False
-    assert outbox.taken(99, 0, 0.0) is True, "an answer about another stream says nothing"
+    assert outbox.taken(99, 0, 0.0) is True, "a response for another stream is ignored"
 
 
-def test_starting_over_draws_another_stream(numbering: Numbering, outbox: Outbox) -> None:
+def test_a_restart_uses_a_new_stream(numbering: Numbering, outbox: Outbox) -> None:
     proposals = begun(numbering, 2)
     for proposal in proposals:
         outbox.add(proposal)
     sent_in(outbox)
     outbox.restart([b"opening"], numbering.unanswered())
-    assert outbox.taken(100, 2, 0.0) is True, "late, and about the old stream"
+    assert outbox.taken(100, 2, 0.0) is True, "a late response for the old stream is ignored"
     assert outbox.remote(0.0) == (101, 0, [b"opening", *(proposal.entry for proposal in proposals)])
 
 
-def test_a_message_has_a_bound_and_always_something_in_it(numbering: Numbering) -> None:
+def test_a_message_is_limited_in_size_but_never_empty(numbering: Numbering) -> None:
     outbox = Outbox(lambda: 1, retry_after=1.0, max_bytes=100)
     large = begin(numbering, "k", encode_value(b"x" * 200))
     small = begun(numbering, 2)
@@ -323,7 +325,7 @@ def test_a_message_has_a_bound_and_always_something_in_it(numbering: Numbering) 
     assert sent_in(outbox) == [proposal.entry for proposal in small]
 
 
-def test_no_more_than_a_window_is_on_the_way(numbering: Numbering, outbox: Outbox) -> None:
+def test_at_most_one_window_is_in_flight(numbering: Numbering, outbox: Outbox) -> None:
     for _ in range(WINDOW + 10):
         outbox.add(encode_entry(b"x"))
     assert len(sent_in(outbox)) == WINDOW
@@ -336,7 +338,7 @@ def test_no_more_than_a_window_is_on_the_way(numbering: Numbering, outbox: Outbo
 
 
 class Leader:
-    """Takes streams in order and without a gap, as Raft's leader does, and applies what it took."""
+    """Accepts and applies the entries of each stream in order and without gaps, as the Raft leader does."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -354,7 +356,7 @@ class Leader:
 
 
 class Scenario:
-    """One member and leaders that come and go. The first of each message may be lost or doubled, answers too."""
+    """One member and changing leaders. Messages are lost or duplicated, and responses are lost."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -375,7 +377,7 @@ class Scenario:
         self.outbox.restart([] if self.machine.has_session(session) else first, self.numbering.unanswered())
 
     def begin(self) -> None:
-        """Each call writes a key of its own, whose version tells how often it was written, and whose revision when."""
+        """Start a write of a new key, whose version shows how often the write was applied, and its revision when."""
         call = self.started
         proposal = self.numbering.begin(
             commands.put,
@@ -431,7 +433,7 @@ class Scenario:
             self.expire_session()
 
 
-def test_each_happens_once_and_in_order() -> None:
+def test_each_write_is_applied_once_and_in_order() -> None:
     for seed in seeds(12):
         check_scenario(seed)
 
@@ -448,7 +450,7 @@ def check_scenario(seed: int) -> None:
         record = store.get(f"k{call}")
         if call in scenario.given_up:
             assert record is None or record.version == 1
-            assert not (scenario.given_up[call] and record), "given up before it was sent, it never happens"
+            assert not (scenario.given_up[call] and record), "a write withdrawn before sending was applied"
             continue
         assert record is not None and record.version == 1
         assert scenario.answers[call] == (0, record.revision, 1)

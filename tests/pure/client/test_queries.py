@@ -22,13 +22,13 @@ def test_a_query_is_retried_until_it_is_answered() -> None:
     asks.add(one)
     assert asks.to_send(0.0) == [one] and asks.to_send(0.5) == []
     assert asks.deadline() == 1.0
-    assert asks.to_send(1.0) == [one], "lost on the way, it would never be answered"
+    assert asks.to_send(1.0) == [one], "a lost query must be resent"
     assert asks.answered(answer(one.number), 1.1) is one
-    assert asks.answered(answer(one.number), 1.2) is None, "the answer to the repetition was taken for another's"
+    assert asks.answered(answer(one.number), 1.2) is None, "a duplicate response was accepted"
     assert len(asks) == 0 and asks.deadline() == float("inf")
 
 
-def test_only_so_many_are_on_their_way() -> None:
+def test_the_number_of_queries_in_flight_is_limited() -> None:
     asks = Queries(1.0, 10 * WINDOW)
     for _ in range(3 * WINDOW):
         asks.add(query(None))
@@ -57,16 +57,16 @@ def test_a_non_idempotent_query_is_not_retried_and_its_outcome_is_reported() -> 
     asks, one = Queries(1.0, 100), query(told.append, once=True)
     asks.add(one)
     asks.to_send(0.0)
-    assert asks.to_send(5.0) == [], "it was asked twice"
+    assert asks.to_send(5.0) == [], "the query was sent twice"
     asks.member_lost()
     assert [type(each) for each in told] == [coord.OutcomeUnknown]
     unsent = query(told.append, once=True)
     asks.add(unsent)
     asks.member_lost()
-    assert asks.to_send(6.0) == [unsent], "it was never sent, so it may be"
+    assert asks.to_send(6.0) == [unsent], "an unsent query can go to the next member"
 
 
-def test_who_waits_no_more_is_forgotten() -> None:
+def test_abandoned_and_expired_queries_are_dropped() -> None:
     asks = Queries(1.0, 100)
     left, late, waits = query(None), query(None, expires_at=3.0), query(None)
     for each in (left, late, waits):
@@ -87,10 +87,10 @@ def test_a_query_that_a_busy_member_refused_is_retried_later() -> None:
     asks.shed(one.number, 0.9)
     assert asks.to_send(0.5) == [] and asks.deadline() == 0.9
     assert asks.to_send(0.9) == [one]
-    assert asks.answered(answer(one.number, LATE), 10.0) is one, "its time is up, and that is the answer"
+    assert asks.answered(answer(one.number, LATE), 10.0) is one, "after the deadline, LATE is the result"
 
 
-def test_after_the_end_each_is_answered_at_once() -> None:
+def test_after_a_stop_each_query_fails_immediately() -> None:
     told: list[Any] = []
     asks, one = Queries(1.0, 100), query(told.append)
     asks.add(one)
@@ -104,7 +104,7 @@ def test_a_query_abandoned_while_being_sent_is_not_reported_as_unsent() -> None:
     told: list[str] = []
 
     class Late(Query):
-        """Its caller, on another thread, gives up just after the loop has found it still waiting."""
+        """A query that another thread abandons just after the loop has checked `abandoned`."""
 
         def __getattribute__(self, name: str) -> Any:
             found = super().__getattribute__(name)

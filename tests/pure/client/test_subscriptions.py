@@ -34,7 +34,7 @@ def gone(key: str, revision: int) -> KeyRow:
 
 
 class Harness:
-    """One client's streams, and all they say."""
+    """One client's subscriptions, with a record of the messages that they send."""
 
     def __init__(self) -> None:
         self.said: list[Any] = []
@@ -56,7 +56,7 @@ class Harness:
         watch = Watch(prefix, conflate=conflate, timeout=0.0, decode=_event, notify=None, on_close=lambda _: None)
         sink = WatchSink(watch, initial, conflate, self.results.append, lambda: None)
         stream = self.subscriptions.watch(prefix, place, sink)
-        assert stream is not None, "it has not stopped"
+        assert stream is not None, "the subscriptions have already ended"
         self.subscriptions.to_send(self.now)
         return watch
 
@@ -76,33 +76,31 @@ def told(watch: Watch) -> list[tuple[str, str, int]]:
     return [(event.kind, event.key, event.revision) for event in watch]
 
 
-def test_first_all_there_is_then_what_changes() -> None:
+def test_a_watch_delivers_the_initial_state_and_then_changes() -> None:
     harness = Harness()
     watch = harness.watch()
-    assert harness.said == [WatchRequest(1, "", BEGINNING)], "the home was not told of the watch"
+    assert harness.said == [WatchRequest(1, "", BEGINNING)], "the watch request was not sent"
     harness.tell(BEGINNING, (9, "b", True), row("a", 7), row("b", 3))
-    assert not harness.results, "it is ready before all there is has come"
+    assert not harness.results, "the watch is ready before the initial state is complete"
     harness.tell((9, "b", True), (9, "", False), row("c", 5))
-    assert harness.results == [None], "it was not told to be ready, once"
-    assert told(watch) == [("put", "b", 3), ("put", "c", 5), ("put", "a", 7)], "not by revision"
+    assert harness.results == [None], "readiness must be reported exactly once"
+    assert told(watch) == [("put", "b", 3), ("put", "c", 5), ("put", "a", 7)], "not in revision order"
     harness.tell((9, "", False), (11, "", False), row("a", 10), gone("b", 11))
     assert told(watch) == [("put", "a", 10), ("delete", "b", 11)]
-    assert (harness.last(), harness.noted) == (WatchAck(1, (11, "", False)), 11), (
-        "the home does not know how far it was taken in"
-    )
+    assert (harness.last(), harness.noted) == (WatchAck(1, (11, "", False)), 11), "the position was not acknowledged"
 
 
-def test_nothing_is_taken_twice_or_over_a_gap() -> None:
+def test_duplicate_updates_and_updates_after_a_gap_are_ignored() -> None:
     harness = Harness()
     watch = harness.watch()
     harness.tell(BEGINNING, (4, "", False), row("a", 4))
     harness.tell((4, "", False), (6, "", False), row("a", 6))
-    assert told(watch) == [("put", "a", 6)], "the newest of a key, as it conflates"
+    assert told(watch) == [("put", "a", 6)], "a conflating watch delivers only the newest value of a key"
     for after, upto in (((4, "", False), (6, "", False)), ((8, "", False), (9, "", False))):
         harness.tell(after, upto, row("a", upto[0]))
-        assert harness.last() == WatchAck(1, (6, "", False)), "the home was not told where to go on"
+        assert harness.last() == WatchAck(1, (6, "", False)), "the member was not sent the position to resume from"
     harness.tell(BEGINNING, (6, "", False), row("a", 6))
-    assert told(watch) == [], "what it had seen already was told again"
+    assert told(watch) == [], "an event was delivered twice"
 
 
 def test_a_resume_beyond_the_history_delivers_the_difference() -> None:
@@ -112,9 +110,9 @@ def test_a_resume_beyond_the_history_delivers_the_difference() -> None:
     told(watch)
     harness.subscriptions.member_lost()
     harness.subscriptions.to_send(harness.now)
-    assert harness.last() == WatchRequest(1, "", (5, "", False)), "it does not go on from where it was"
+    assert harness.last() == WatchRequest(1, "", (5, "", False)), "the watch does not resume at its position"
     harness.tell((30, "", True), (30, "kept", True), row("changed", 20), row("kept", 1))
-    assert told(watch) == [], "it told of a part of all there is"
+    assert told(watch) == [], "events were delivered from an incomplete listing"
     harness.tell((30, "kept", True), (30, "", False), row("new", 25))
     assert told(watch) == [("put", "changed", 20), ("put", "new", 25), ("delete", "gone", 30)]
 
@@ -132,22 +130,22 @@ def test_a_watch_that_cannot_get_the_difference_gets_an_error(why: str) -> None:
     harness.tell((30, "", True), (30, "", False), row("b", 25))
     with pytest.raises(coord.Compacted) as caught:
         next(watch)
-    assert caught.value.revision == 30, "it does not say from where to go on"
-    assert (harness.last(), len(harness.subscriptions)) == (Unwatch(1), 0), "the home goes on telling"
+    assert caught.value.revision == 30, "the error lacks the revision to resume from"
+    assert (harness.last(), len(harness.subscriptions)) == (Unwatch(1), 0), "the watch was not cancelled at the member"
 
 
-def test_a_watch_of_a_past_that_is_forgotten_never_begins() -> None:
+def test_a_watch_from_a_compacted_revision_fails_to_start() -> None:
     harness = Harness()
     watch = harness.watch(place=(4, "", False))
     harness.tell((30, "", True), (30, "", False), row("b", 25))
     assert [type(result) for result in harness.results] == [coord.Compacted] and told(watch) == []
 
 
-def test_without_the_initial_state_the_keys_are_known_all_the_same() -> None:
+def test_a_watch_without_initial_events_still_tracks_existing_keys() -> None:
     harness = Harness()
     watch = harness.watch(initial=False)
     harness.tell(BEGINNING, (5, "", False), row("a", 5))
-    assert harness.results == [None] and told(watch) == [], "it was told what it did not ask for"
+    assert harness.results == [None] and told(watch) == [], "initial events were delivered despite initial=False"
     harness.tell((9, "", True), (9, "", False))
     assert told(watch) == [("delete", "a", 9)]
 
@@ -157,28 +155,28 @@ def test_a_copy_shows_whole_revisions_only() -> None:
     changes: list[int] = []
     mirror = KeyMirror(lambda: changes.append(mirror.copy.revision), lambda error: None)
     harness.subscriptions.watch("p/", BEGINNING, mirror)
-    assert mirror.store is None and not mirror.includes(0), "it is there before it was told anything"
+    assert mirror.store is None and not mirror.includes(0), "the copy exists before the first update"
     harness.tell(BEGINNING, (3, "", False), row("p/a", 2), row("p/b", 3))
     assert mirror.store is not None and mirror.store.range()[0] == 3 and changes == [3]
     harness.tell((3, "", False), (7, "p/a", False), row("p/a", 7))
-    assert [record.revision for _, record in mirror.copy.range()[1]] == [2, 3], "half of a transaction shows"
+    assert [record.revision for _, record in mirror.copy.range()[1]] == [2, 3], "half of a transaction is visible"
     assert mirror.includes(3) and not mirror.includes(7)
     harness.tell((7, "p/a", False), (7, "", False), gone("p/b", 7))
     assert [key for key, _ in mirror.copy.range()[1]] == ["p/a"] and mirror.includes(7)
     harness.tell((7, "", False), (12, "", False))
-    assert mirror.includes(12) and mirror.copy.revision == 7, "it does not know that nothing has changed"
+    assert mirror.includes(12) and mirror.copy.revision == 7, "an empty update did not advance the copy"
 
 
 def test_only_an_unanswered_request_is_resent() -> None:
     harness = Harness()
     harness.watch()
     harness.subscriptions.to_send(RETRY / 2)
-    assert len(harness.said) == 1, "too soon"
+    assert len(harness.said) == 1, "the request was resent too soon"
     assert harness.subscriptions.deadline() == RETRY
     harness.subscriptions.to_send(RETRY)
     assert harness.said == [WatchRequest(1, "", BEGINNING)] * 2
     harness.tell(BEGINNING, (1, "", False))
-    assert harness.subscriptions.deadline() == float("inf"), "it would be asked again for ever"
+    assert harness.subscriptions.deadline() == float("inf"), "an answered request would be resent"
 
 
 def test_an_unreferenced_watch_is_ended() -> None:
@@ -189,7 +187,7 @@ def test_an_unreferenced_watch_is_ended() -> None:
     harness.tell((1, "", False), (2, "", False), row("a", 2))
     assert (harness.last(), len(harness.subscriptions)) == (Unwatch(1), 0)
     harness.tell((1, "", False), (2, "", False), row("a", 2), number=99)
-    assert harness.last() == Unwatch(99), "the home tells what nobody knows of"
+    assert harness.last() == Unwatch(99), "an unknown watch was not cancelled"
 
 
 def test_a_watch_beyond_the_limit_is_refused() -> None:
@@ -224,8 +222,8 @@ def test_leader_changes_are_delivered_in_order() -> None:
         harness.subscriptions.on_holder_update(
             HolderUpdate(1, index, holder), lambda function, *arguments: function(*arguments)
         )
-    assert seen[0] is None and len(seen) == 2, "an old sighting came after a newer one"
-    assert (seen[1].name, seen[1].token, seen[1].since) == ("b", 4, 2.0), "the owner is not shown as users know it"
+    assert seen[0] is None and len(seen) == 2, "an older update was delivered after a newer one"
+    assert (seen[1].name, seen[1].token, seen[1].since) == ("b", 4, 2.0), "the owner is not shown by its public name"
     end()
     end()
     assert harness.last() == Unwatch(1) and len(harness.subscriptions) == 0

@@ -28,7 +28,7 @@ from pure.fuzz.targets import TARGETS, kept, others
 #: Bytes of the longest input.
 _LONGEST = 4096
 _COUNT = struct.Struct("<Q")
-#: Numbers that chance would hardly write: the last of 64 bits and of 63, the first beyond, one, the last of 32.
+#: Values that random mutation rarely produces, in little-endian: 2**64 - 1, 2**63 - 1, 2**63, 1 and 2**32 - 1.
 _NUMBERS = (("ff",) * 8, ("ff",) * 7 + ("7f",), ("00",) * 7 + ("80",), ("01",) + ("00",) * 7, ("ff",) * 4)
 
 
@@ -41,7 +41,7 @@ def main() -> int:
     )
     parser.add_argument("--keep", metavar="DIR", help="where inputs that led somewhere new are kept, and found")
     settings = parser.parse_args()
-    # Shared with the child: libFuzzer ends its process without a word to Python.
+    # Shared with the child, because libFuzzer exits without returning to Python.
     tried = mmap.mmap(-1, _COUNT.size)
     child = os.fork()
     if child == 0:
@@ -61,7 +61,7 @@ def _fuzz(name: str, directory: Path, runs: int, seconds: float, tried: mmap.mma
     import atheris
 
     logging.disable()
-    profiles.register_profile("properties")  # targets import samples from test modules, which expect this profile
+    profiles.register_profile("properties")  # the targets import Hypothesis strategies that expect this profile
     with atheris.instrument_imports(include=["coord"], exclude=others(name)):
         target = importlib.import_module(f"pure.fuzz.{name}")
     from pure.fuzz.bounds import bounded

@@ -7,11 +7,11 @@ import sys
 import time
 from collections.abc import Callable
 
-#: Seconds of this thread's processor time, and bytes by which the process may grow.
+#: The limits: seconds of this thread's CPU time, and bytes by which the process may grow.
 SECONDS = 0.1
 GROWTH_BYTES = 64 << 20
 _UNIT = 1 if sys.platform == "darwin" else 1024
-#: What is too slow must be so each time: a collection of garbage, or a page that was missing, is not its fault.
+#: An input must be slow in every attempt, because a garbage collection or a page fault can delay a single one.
 _ATTEMPTS = 3
 
 Target = Callable[[bytes], None]
@@ -26,7 +26,7 @@ def peak_bytes() -> int:
 
 
 def bounded(target: Target, seconds: float = SECONDS) -> Target:
-    """`target`, which also fails when it takes too much."""
+    """Wrap `target` so that it raises `TooMuch` if an input exceeds the time or memory limit."""
     peak = peak_bytes()
 
     def run(data: bytes) -> None:

@@ -6,12 +6,12 @@ import random
 from typing import Any
 
 _SIGNED = 1 << 63
-#: Numbers at the limits of every field there is.
+#: Boundary values for integer fields of every width.
 LIMITS = (0, 1, 2, 255, 256, 1 << 32, 1 << 62, _SIGNED - 2, _SIGNED - 1, _SIGNED, 2 * _SIGNED - 1, -1, -_SIGNED)
 
 
 class Chooser(random.Random):
-    """A random source whose chance is the fuzzer's. At the end of the bytes it goes on with zeros."""
+    """A random source that reads the fuzzer's bytes. When they run out, it continues with zeros."""
 
     def __init__(self, data: bytes) -> None:
         super().__init__(0)
@@ -29,12 +29,12 @@ class Chooser(random.Random):
         return self._data[at] if at < len(self._data) else 0
 
     def bytes(self, most: int) -> bytes:
-        """Up to `most` of them, as the next one says."""
+        """Return up to `most` bytes. The next byte gives the length."""
         length = min(self.byte(), most, max(0, self.left))
         self._at += length
         return self._data[self._at - length : self._at]
 
-    # What `random.Random` is made of.
+    # The primitives on which `random.Random` builds its other methods.
 
     def random(self) -> float:
         return self.byte() / 256
@@ -53,7 +53,7 @@ class Chooser(random.Random):
         return (number if limit <= 256 else number << 8 | self.byte()) % limit
 
     def value(self, known: tuple[Any, ...], depth: int = 0) -> Any:
-        """Anything msgpack can hold; mostly one of `known`."""
+        """Return any value that msgpack can encode, mostly one of `known`."""
         kind = self.byte()
         if kind < 128:
             return known[kind % len(known)]
@@ -72,7 +72,7 @@ class Chooser(random.Random):
         return self.choice([None, True, False])
 
     def changed(self, row: list[Any], known: tuple[Any, ...]) -> list[Any]:
-        """`row` with up to three of its fields replaced, wherever they stand in it, or left out."""
+        """Return `row` with up to three fields replaced or removed. Nested rows are changed in the same way."""
         row = list(row)
         for _ in range(self.byte() % 4):
             if not row:

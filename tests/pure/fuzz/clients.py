@@ -53,7 +53,7 @@ _STEPS_MAX = 40
 _GROUP = "orders"
 _HOME = Identity("a", 0x1111, frames.fingerprint(_GROUP, ["a"]))
 _MEMBER = Identity("b", 0x2222, _HOME.fingerprint)
-#: The client's, and that of somebody at another home, whose commands come from there.
+#: The client's session, and the session of a client that is attached to another member.
 _SESSION, _OTHER = ONE, 77
 _OWNER = "web~00ab12cd"
 _ROUTES = (b"one", b"two")
@@ -78,7 +78,7 @@ _OF_A_HOLD = (
     commands.CACHE,
     commands.UNCACHE,
 )
-#: Questions that are answered, with arguments that make sense.
+#: The supported queries, with valid arguments.
 _QUERIES: dict[str, list[Any]] = {
     **{name: [] for name in ("revision", "status", "members", "history", "report", "confirm", "readiness", "health")},
     **{name: ["db/"] for name in ("get", "count", "lock", "leader", "transfer")},
@@ -97,7 +97,7 @@ _QUERIES: dict[str, list[Any]] = {
     "probe_links": [],
 }
 assert {name: len(arguments) for name, arguments in _QUERIES.items()} == _ARGUMENTS
-#: What fields are replaced by, mostly.
+#: The most common replacements for fields.
 _KNOWN = (
     *(_SESSION, _OWNER, "a", "b", "c", "jobs/1", "pool", "other", "db/", "db/a", "é/key", ""),
     *(b"value", b"", True, False, None, "leader", "transfer", 0x2222, (1 << 63) - 1, (1 << 64) - 1),
@@ -107,7 +107,7 @@ _KNOWN = (
 
 
 def seeds() -> list[bytes]:
-    """Choices of many kinds: the fuzzer keeps those that lead somewhere."""
+    """Return varied byte patterns. The fuzzer keeps those that reach new code."""
     return [
         bytes((start + step * at) % 256 for at in range(90)) for start in (0, 50, 130) for step in (0, 1, 7, 31, 90)
     ]
@@ -123,16 +123,16 @@ def run(data: bytes) -> None:
 
 
 class Harness:
-    """A leader of one, a learner, and two connections of a client."""
+    """The leader of a group with one voter, an optional learner, and two connections of a client."""
 
     def __init__(self, chooser: Chooser) -> None:
         self.chooser = chooser
         self.now = 1.0
         self.sequences = {_SESSION: 0, _OTHER: 0}
-        #: As the home expects the next command.
+        #: The stream position at which the member expects the next command.
         self.number = 0
         self.answers: list[bytes] = []
-        #: How far the last watch was told.
+        #: The position of the last watch update.
         self.told: tuple[int, str, bool] = (0, "", False)
         self.replica = replica = Replica(
             _HOME,
@@ -167,7 +167,7 @@ class Harness:
         replica.core.propose(self.now, [encode_entry(commands.open_session(_OTHER, "c", 1, 60 * SECOND))])
 
     def _reply(self, route: bytes, frame: bytes) -> bool:
-        """All of it is read by whom it is for."""
+        """Record a response, and check that the client can decode it."""
         self.answers.append(frame)
         if client_codec.is_client_kind(client_codec.kind_number(frame)):
             answer = client_codec.decode_from_member(frame, self.client).message
@@ -184,12 +184,12 @@ class Harness:
         self.iterate(*((route, client_codec.encode(self.client, "a", message)) for message in messages))
 
     def known(self) -> tuple[Any, ...]:
-        """What fields are replaced by, mostly: also what only who listens can know."""
+        """Return the common replacements for fields, including current values such as fencing tokens."""
         machine = self.replica.machine
         tokens = [hold.token for name in ("jobs/1", "other") for hold in machine.locks.holders(name)]
         return (*_KNOWN, machine.applied_index, self.told, *tokens)
 
-    # What may happen.
+    # The possible events.
 
     def step(self) -> None:
         what = self.chooser.byte()
@@ -208,7 +208,7 @@ class Harness:
             self.member()
 
     def commands(self) -> None:
-        """Some, numbered as a client does, unless that is changed too."""
+        """Submit a few commands. They are numbered as a client would, and then any field may be changed."""
         entries, known = [], self.known()
         session = _OTHER if self.chooser.byte() % 3 == 0 else _SESSION
         for _ in range(1 + self.chooser.byte() % 4):
@@ -246,10 +246,10 @@ class Harness:
             try:
                 self.say(_ROUTES[self.chooser.byte() > 200], type(message)(*fields))
             except (OverflowError, TypeError, ValueError):
-                return  # no msgpack has such a number
+                return  # msgpack cannot encode this value
 
     def member(self) -> None:
-        """The learner, or somebody who goes by its name, says something."""
+        """Deliver a message from the learner, or from a peer that uses its name."""
         term = self.replica.core.term
         message = replace(self.chooser.choice(_MEMBERS_SAMPLES), term=term)
         if isinstance(message, Introduction):
@@ -272,7 +272,7 @@ class Harness:
             return
         self.iterate((b"member", frame))
 
-    # What must be so.
+    # The invariants.
 
     def check(self) -> None:
         failure = self.replica.failure

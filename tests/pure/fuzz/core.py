@@ -35,7 +35,7 @@ _NO_NAMES = ("b c", "~", "é", "", "n" * 254, " 0000000000000001")
 
 
 def seeds() -> list[bytes]:
-    """Choices of many kinds: the fuzzer keeps those that lead somewhere."""
+    """Return varied byte patterns. The fuzzer keeps those that reach new code."""
     return [bytes((start + step * at) % 256 for at in range(120)) for start in (0, 5, 40) for step in (0, 1, 7, 31, 90)]
 
 
@@ -82,7 +82,7 @@ def _tell(member: Target, sender: str, forger: _Forger, *, odd: bool) -> None:
 
 
 class _Member(Target):
-    """Its snapshots cannot always be read, nor kept."""
+    """A member that sometimes fails to read or store a snapshot."""
 
     def __init__(self, chooser: Chooser, names: str, settings: RaftSettings) -> None:
         self._chooser = chooser
@@ -103,7 +103,7 @@ class _Member(Target):
 
 
 class _Forger(Forger):
-    """Also makes memberships that are none, and such as are only in force for a while."""
+    """Also generates invalid memberships, and transitional ones with outgoing or placeholder voters."""
 
     rng: Chooser
 

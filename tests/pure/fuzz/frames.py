@@ -25,16 +25,16 @@ from pure.golden.samples import COMMANDS_OF, MEMBERSHIP_SAMPLE
 from pure.wire.samples import SAMPLES, B, sent
 
 MEMBER, CLIENT, HOME_TO_CLIENT, COMMAND, MEMBERS = range(5)
-#: In the first byte: leave it as it is.
+#: A flag in the first byte: do not repair the frame.
 AS_IT_IS = 0x80
 _APPEND = 3
-#: Of why a client's frame was refused.
+#: The maximum length of the error for a rejected client frame.
 _TEXT_MAX = 1000
 _LENGTH = struct.Struct("<I")
 
 
 def seeds() -> list[bytes]:
-    """One of each message, command and so on there is."""
+    """Return one sample of each message and command, and a membership."""
     found = [(MEMBER, sent(message)) for message in SAMPLES.values()]
     found += [(CLIENT, client_codec.encode(CLIENT_IDENTITY, HOME.name, message)) for message in FROM_CLIENT.values()]
     found += [(HOME_TO_CLIENT, client_codec.encode(HOME, CLIENT_IDENTITY.name, m)) for m in FROM_HOME.values()]
@@ -52,7 +52,7 @@ def run(data: bytes) -> None:
 
 
 def repaired(frame: bytes) -> bytes:
-    """`frame` with its length and all checksums right."""
+    """Return `frame` with a correct length and correct checksums."""
     changed = bytearray(frame)
     if len(changed) < frames.HEADER_BYTES:
         return frame
@@ -66,7 +66,7 @@ def repaired(frame: bytes) -> bytes:
 
 
 def repair_batches(data: bytearray, at: int, most: int = 1 << 30) -> int:
-    """Make the checksums of up to `most` batches from `at` on right; where they end."""
+    """Repair the checksums of up to `most` batches that start at offset `at`. Return the offset after them."""
     while most and at + BATCH_HEADER_BYTES <= len(data):
         end = at + BATCH_HEADER_BYTES + _LENGTH.unpack_from(data, at + 4)[0]
         if end > len(data):
@@ -83,7 +83,7 @@ def _from_member(frame: bytes) -> None:
         return
     meant = int.from_bytes(frame[44:52], "little")
     again = peer_codec.encode(sender, B.name, message, recipient_incarnation=meant, version=frame[3])
-    assert again == frame, f"{message!r} is not as it is written"
+    assert again == frame, f"{message!r} does not encode to the original frame"
     if type(message) is Append:
         for batch in message.batches:
             if batch.kind == MEMBERSHIP and batch.count == 1:
@@ -95,7 +95,7 @@ def _from_client(frame: bytes) -> None:
         sender, message = client_codec.decode_from_client(frame, HOME)
     except BadFrame as error:
         if len(str(error)) > _TEXT_MAX:
-            raise AssertionError("strangers fill the log") from error
+            raise AssertionError("the error is so long that an unknown peer could flood the log") from error
         return
     again = client_codec.encode(sender, HOME.name, message)
     assert client_codec.decode_from_client(again, HOME) == (sender, message)
@@ -127,7 +127,7 @@ def _members(payload: bytes) -> None:
     assert read_membership(membership.encode()) == membership
     hash(membership)
     for name in membership.members:
-        # Whoever is a member can be sent something.
+        # A frame must be encodable for every name that a membership accepts.
         assert len(peer_codec.encode(B, name, SAMPLES["heartbeat"])) > 0
 
 

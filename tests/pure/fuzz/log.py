@@ -33,7 +33,7 @@ _LEADER = "b"
 _OPTIONS = Options()
 _CRC = struct.Struct("<I")
 _SEQUENCE = struct.Struct("<Q")
-#: Where the second segment begins, before the two.
+#: The length of the first segment, which precedes both segments in the input.
 _SPLIT = struct.Struct("<H")
 _PEERS = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}
 
@@ -51,7 +51,7 @@ def seeds() -> list[bytes]:
 
 
 def _two_segments() -> tuple[bytes, bytes]:
-    """Of one log: the second goes on where the first is full."""
+    """Return two consecutive segments of one log."""
     disk = MemoryDisk()
     directory = open_directory(samples.PATH, group="orders", name="a", fingerprint=1, mint=lambda: 1, files=disk)
     storage = DiskStorage(directory, mint=lambda: 0xBEEF, fsync="inline", segment_bytes=400, reserve_bytes=0)
@@ -97,14 +97,14 @@ def run(data: bytes) -> None:
     again = samples.storage_on(disk)
     recovered = again.recover()
     again.close()
-    assert not recovered.damage, f"it cannot read what it wrote: {recovered.damage}"
+    assert not recovered.damage, f"the member cannot read its own log: {recovered.damage}"
     assert (recovered.hard_state.term, recovered.hard_state.vote) == (core.term, core.vote)
     last = recovered.batches[-1].last if recovered.batches else recovered.snapshot.index if recovered.snapshot else 0
     assert last == core.log.last_index
 
 
 def _start(storage: DiskStorage) -> Replica | None:
-    """A member of three that has started, stood for election, and followed another; None if its log is damaged."""
+    """Start one member of three, let it campaign, and then follow a leader. Return None if its log is damaged."""
     identity = Identity("a", samples.IDENTITY.incarnation, samples.IDENTITY.fingerprint, samples.GROUP_NUMBER)
     replica = Replica(
         identity,
@@ -132,7 +132,7 @@ def _start(storage: DiskStorage) -> Replica | None:
 
 
 def _follow(replica: Replica) -> None:
-    """A leader finds that the log agrees with its own, and that all of it is committed."""
+    """Act as a leader whose log matches the member's, and commit all of it."""
     core = replica.core
     record = core.membership.members.get(_LEADER)
     leader = replica.identity._replace(name=_LEADER, incarnation=(record and record.incarnation) or 0x2222)
@@ -143,12 +143,12 @@ def _follow(replica: Replica) -> None:
             frame = encode(leader, core.name, message)
             decode(frame, replica.identity)
         except (struct.error, BadFrame):
-            return  # no leader gets so far
+            return  # no real leader reaches such a term or index
         replica.iterate(10.0, [(b"", frame)])
 
 
 def repaired(segments: list[bytes]) -> list[bytes]:
-    """`segments` as records that follow each other, every checksum right."""
+    """Return `segments` with consecutive record numbers and correct checksums."""
     found, sequence = [], 0
     for number, segment in enumerate(segments, start=1):
         data = bytearray(segment)
@@ -162,7 +162,7 @@ def repaired(segments: list[bytes]) -> list[bytes]:
 
 
 def _repair(data: bytearray) -> int:
-    """One segment; the number of the record that comes next."""
+    """Repair one segment in place, and return the number of the next record."""
     _CRC.pack_into(data, SEGMENT_HEADER_BYTES - 4, zlib.crc32(data[: SEGMENT_HEADER_BYTES - 4]))
     previous = seed = _CRC.unpack_from(data, 12)[0]
     sequence = _SEQUENCE.unpack_from(data, 24)[0]

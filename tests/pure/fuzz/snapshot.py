@@ -28,14 +28,14 @@ _NAME, _WHOLE = _DIRECTORY.files["snapshot"]
 _PATH = f"{samples.PATH}/{_NAME}"
 _HEADER_BYTES = 16
 _COMMANDS = [*samples.COMMANDS_OF[4], *samples.COMMANDS_IN_ORDER]
-#: Where a member is that gets a snapshot.
+#: The log index of the lagging member that receives the snapshot.
 _BEHIND = 7
 _LENGTH = struct.Struct("<I")
 _HASHES = re.compile(r"contents hash to (0x[0-9a-f]+), but the header specifies (0x[0-9a-f]+)")
 
 
 def seeds() -> list[bytes]:
-    """The state after each of the commands there are, and a file."""
+    """Return the state after each sample command, and one snapshot file."""
     machines = (machine for version in samples.COMMANDS_OF for machine, _ in samples.replay(version))
     states = [b"\0" + b"".join(machine.capture().chunks()) for machine in machines]
     return [*states, bytes([FILE]) + _WHOLE]
@@ -72,7 +72,7 @@ def _read_state(data: bytes, *, repair: bool) -> None:
 
 
 def _take_over(data: bytes, read: Machine) -> None:
-    """A member that lags becomes that state, and tells its watches what is different."""
+    """Restore the state on a lagging member, which derives watch events from the difference."""
     machine = samples.machine_at(_BEHIND)
     if machine.applied_index > read.applied_index:
         return
@@ -85,10 +85,10 @@ def _take_over(data: bytes, read: Machine) -> None:
 
 
 def _work(machine: Machine) -> None:
-    """Everything there is to do goes on from such a state, until all that is in it has fallen due."""
+    """Apply every kind of command to the state, let everything in it expire, and check that it can be saved."""
     index, time = machine.applied_index, machine.time
     if index > 1 << 62 or time > 1 << 61:
-        return  # no group has lived so long
+        return  # no real group reaches such an index or time
     sessions = list(machine.sessions)
     machine.protocol = NEWEST
     for number, (_, payload, _) in enumerate(_COMMANDS, start=1):
@@ -107,7 +107,7 @@ def _work(machine: Machine) -> None:
 
 
 def repaired_file(data: bytes) -> bytes:
-    """`data` with the hash of its content and the checksum of its description right."""
+    """Return `data` with a correct content hash and a correct metadata checksum."""
     if len(data) < _HEADER_BYTES * 2:
         return data
     length = min(_LENGTH.unpack_from(data, len(data) - 16)[0], len(data) - 2 * _HEADER_BYTES)

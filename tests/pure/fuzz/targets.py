@@ -22,13 +22,13 @@ TARGETS = {
 
 
 def kept(target: str) -> list[bytes]:
-    """What `corpus.txt` has for it: inputs that once failed, or that led where no other did."""
+    """Return the inputs of `target` in `corpus.txt`. Each once caused a failure or reached new code."""
     lines = Path(__file__).with_name("corpus.txt").read_text(encoding="ascii").splitlines()
     return [bytes.fromhex(line.partition(": ")[2]) for line in lines if line.startswith(f"{target}: ")]
 
 
 def others(target: str) -> list[str]:
-    """The modules of `coord` that are left alone: to watch them all takes three times as long."""
+    """Return the modules of `coord` that are not instrumented. Instrumenting all takes three times as long."""
     modules = [path.relative_to(ROOT / "coord").with_suffix("").parts for path in (ROOT / "coord").rglob("*.py")]
     names = [".".join(part for part in parts if part != "__init__") for parts in modules]
     unrelated = (name for name in names if not name.removeprefix("_consensus.").startswith(TARGETS[target]))

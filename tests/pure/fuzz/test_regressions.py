@@ -18,12 +18,13 @@ from pure.fuzz.chooser import Chooser
 from pure.fuzz.clients import _MEMBER, _ROUTES, Harness
 from support.storage_builders import appended, fresh_storage, open_storage, put
 
-#: Who reads this in the log of its group could not encode a frame to that member, or not dial it, and would stop.
+#: Invalid names and addresses. A member that read one in the log could not encode a frame for it or dial it, and would
+#: stop.
 IMPOSSIBLE = [("é", "tcp://127.0.0.1:3"), ("a b", "tcp://127.0.0.1:3"), ("", "tcp://127.0.0.1:3"), ("c", "nowhere")]
 
 
 @pytest.mark.parametrize(("name", "address"), [*IMPOSSIBLE, ("c", "")])
-def test_a_client_cannot_add_a_member_that_cannot_be(name: str, address: str) -> None:
+def test_a_client_cannot_add_a_member_with_an_invalid_name_or_address(name: str, address: str) -> None:
     harness = Harness(Chooser(b""))
     before = harness.replica.core.membership
     harness.say(_ROUTES[0], QueryRequest(7, "change", (ADD, name, address, 0), False, 0, 100))
@@ -42,7 +43,7 @@ def test_an_address_too_long_for_a_welcome_locks_no_client_out(host: str) -> Non
         parse_peer(address)
     harness = Harness(Chooser(b""))
     core = harness.replica.core
-    # From a release that did not mind.
+    # An older release accepted such an address.
     core.change_members(harness.now, MemberChange(ADD, "c", core.history.latest_index, address, learner=True))
     harness.answers.clear()
     harness.say(_ROUTES[0], Hello(frames.group_hash("orders"), CLIENT))
@@ -51,8 +52,8 @@ def test_an_address_too_long_for_a_welcome_locks_no_client_out(host: str) -> Non
 
 
 @pytest.mark.parametrize("kind", [ADD, REPLACE])
-def test_a_member_cannot_have_a_leader_write_down_an_address_that_is_none(kind: str) -> None:
-    """Neither can one with a bug, nor one of another release."""
+def test_a_leader_rejects_an_invalid_address_from_another_member(kind: str) -> None:
+    """A member with a bug, or of another release, could send such an address."""
     harness = Harness(Chooser(bytes([4])))
     core = harness.replica.core
     heard: list[bytes] = []
@@ -74,7 +75,7 @@ def test_a_member_cannot_have_a_leader_write_down_an_address_that_is_none(kind: 
 
 
 def test_a_log_whose_entries_are_newer_than_its_term_is_refused() -> None:
-    """Alone, such a member elected itself in a term before its own last entry, and stopped, at each start."""
+    """Alone in its group, such a member used to elect itself in an outdated term and stop at every start."""
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 5))
     storage.close()

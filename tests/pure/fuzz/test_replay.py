@@ -11,10 +11,10 @@ from pure.fuzz.bounds import bounded
 from pure.fuzz.targets import TARGETS, kept, others
 from support.sample_sizes import examples
 
-#: Changed inputs of each target, and how many bytes of one are changed at most.
+#: The number of mutated inputs for each target, and the most mutations in one input.
 EXAMPLES = examples(30)
 CHANGES_MAX = 4
-#: What costs too much for its length costs far more. The fuzzer itself is stricter; a busy machine must not fail this.
+#: More generous than the fuzzer's limit, so that a busy machine passes. A really expensive input takes far longer.
 SECONDS = 5.0
 
 

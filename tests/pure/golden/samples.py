@@ -1,7 +1,7 @@
 """One sample of each serialized format: commands, batches, a membership, a data directory and control frames.
 
 The golden files contain these samples, and must decode to them. The samples of frames between members are in
-`pure.wire.test_peer_codec`.
+`pure.wire.samples`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ GROUP_NUMBER = 0x9999
 
 
 def token(index: int) -> int:
-    """Of the grant in entry `index`."""
+    """Return the fencing token of a grant in log entry `index`."""
     return EPOCH << EPOCH_SHIFT | index
 
 
@@ -42,7 +42,7 @@ def own(session: int, sequence: int, low_water: int = 0) -> tuple[int, int, int]
     return session, sequence, low_water
 
 
-#: (name, bytes, what reading them gives)
+#: (name, encoded command, decoded command)
 Sample = tuple[str, bytes, tuple[Any, ...]]
 
 #: In the order of the log, from entry 1 on.
@@ -125,7 +125,7 @@ COMMANDS_IN_ORDER: list[Sample] = [
     ("tick", make.tick(), (3,)),
 ]
 TRANSACTION = "00000000000000ab-1-1"
-#: The same, by version of the protocol: what that brought.
+#: Sample logs by protocol version. Each has the commands that its version introduced.
 COMMANDS_OF: dict[int, list[Sample]] = {1: COMMANDS_IN_ORDER}
 COMMANDS_OF[2] = [
     ("open session", make.open_session(ONE, "a", 7, 10 * SECOND), (1, ONE, "a", 7, 10 * SECOND, 0, False)),
@@ -236,7 +236,7 @@ def time_of(index: int) -> int:
 
 
 def replay(version: int = 1) -> Iterator[tuple[Machine, Outcome | None]]:
-    """Apply all of them, one after the other: the machine after each, and what was answered."""
+    """Apply the sample commands of `version` in order. Yield the machine and the outcome after each."""
     machine = Machine()
     machine.protocol = version
     for index, (_, payload, _) in enumerate(COMMANDS_OF[version], start=1):
@@ -262,7 +262,7 @@ def _batch(kind: int, first: int, *payloads: bytes, term: int = TERM) -> Batch:
     return make_batch(kind, term, first, time_of(first), map(encode_entry, payloads), len(payloads))
 
 
-#: The snapshot is of this entry: by then something of every kind is in the state.
+#: The index of the snapshot. At this entry, the state has rows of every kind.
 _CUT_AT = 22
 _PAYLOADS = [payload for _, payload, _ in COMMANDS_IN_ORDER]
 #: A log: the commands in two batches, then one of each other kind.
@@ -280,7 +280,7 @@ VOTE = HardState(TERM + 2, "b")
 
 @dataclass(frozen=True)
 class Directory:
-    """A data directory as written: the files by what they are, and the description of the snapshot in it."""
+    """A written data directory: the name and content of each kind of file, and the snapshot's metadata."""
 
     files: dict[str, tuple[str, bytes]]
     meta: SnapshotMeta
@@ -348,14 +348,14 @@ def disk_with(files: dict[str, tuple[str, bytes]]) -> MemoryDisk:
 
 
 def storage_on(disk: MemoryDisk) -> DiskStorage:
-    """The storage of the member whose data that is."""
+    """Open the sample member's storage on `disk`."""
     directory = open_directory(
         PATH, group="orders", name="a", fingerprint=IDENTITY.fingerprint, mint=lambda: 0x2222, files=disk
     )
     return DiskStorage(directory, mint=lambda: 0xBEEF, fsync="inline", segment_bytes=4096, reserve_bytes=0)
 
 
-#: What is said over a node's control socket.
+#: One sample of each message on a node's control socket.
 CONTROL: dict[str, list[Any]] = {
     "request": [protocol.VERSION, "get", {"key": "é", "linearizable": True, "timeout": 2.5}],
     "item": [protocol.ITEM, {"key": "é", "value": [1, None]}],

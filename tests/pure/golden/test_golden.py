@@ -32,9 +32,9 @@ from pure.golden.samples import BATCHES, COMMANDS_IN_ORDER, COMMANDS_OF, CONTROL
 from pure.golden.text_form import HERE, agrees, from_text, to_text
 from pure.wire.samples import SAMPLES, A, B, sent, since
 
-#: Of the protocol.
+#: The supported protocol versions.
 VERSIONS = range(OLDEST, NEWEST + 1)
-#: See tests/simulated/paxos/test_input.py.
+#: Golden files that tests/simulated/paxos/test_input.py checks.
 OF_PAXOS = {"acceptor_v1.txt", "paxos_v2.txt", "segment_v2.txt"}
 
 
@@ -44,7 +44,7 @@ def lines(golden: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_frames(version: int, rewrite: bool) -> None:
-    """Between members, one of each kind."""
+    """One frame of each kind that members exchange."""
     sender = A._replace(max_version=version)
     known = {name: message for name, message in SAMPLES.items() if since(message) <= version}
     now = "".join(f"{name}: {sent(message, sender).hex()}\n" for name, message in known.items())
@@ -55,7 +55,7 @@ def test_frames(version: int, rewrite: bool) -> None:
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_frames_of_clients(version: int, rewrite: bool) -> None:
-    """Both ways, one of each kind."""
+    """One frame of each kind, in both directions."""
     client, home = CLIENT_IDENTITY._replace(max_version=version), HOME._replace(max_version=version)
     encode = partial(client_codec.encode, version=version)
     said = {
@@ -77,7 +77,7 @@ def test_frames_of_clients(version: int, rewrite: bool) -> None:
 
 @pytest.mark.parametrize("version", COMMANDS_OF)
 def test_commands_and_what_they_do(version: int, rewrite: bool) -> None:
-    """A command that gets another meaning makes members of two releases go apart: hence the replies and the hashes."""
+    """Replies and state hashes are recorded too: if a command changed its meaning, two releases would diverge."""
     assert {decoded[0] for some in COMMANDS_OF.values() for _, _, decoded in some} == command_checks._CHECKS.keys(), (
         "a sample of each"
     )
@@ -114,7 +114,7 @@ def test_batches(rewrite: bool) -> None:
 
 @pytest.fixture
 def golden_files(rewrite: bool) -> dict[str, tuple[str, bytes]]:
-    """What a member's data directory holds, as the golden files have it."""
+    """The files of a member's data directory, read from the golden files."""
     written = samples.write_directory().files
     assert list(written) == ["identity", "segment", "snapshot"]
     golden = {what: agrees(f"{what}_v1.txt", to_text(*file), rewrite) for what, file in written.items()}
@@ -135,8 +135,7 @@ def test_a_data_directory(golden_files: dict[str, tuple[str, bytes]]) -> None:
     verify_content(disk, path, meta)
 
 
-def test_a_member_starts_on_it(golden_files: dict[str, tuple[str, bytes]]) -> None:
-    """And has the state it had."""
+def test_a_member_starts_on_the_golden_directory_with_its_old_state(golden_files: dict[str, tuple[str, bytes]]) -> None:
     meta = samples.write_directory().meta
     storage = samples.storage_on(samples.disk_with(golden_files))
     recovered = storage.recover()
@@ -158,13 +157,13 @@ def test_a_member_starts_on_it(golden_files: dict[str, tuple[str, bytes]]) -> No
 
 
 def test_the_snapshot_has_rows_of_every_kind() -> None:
-    """Else the golden file would be silent about some."""
+    """Otherwise the golden file would not cover some kinds of rows."""
     counts = samples.machine_at(samples.write_directory().meta.index).capture()._header[-8:]
     assert all(counts), counts
 
 
 def test_a_saved_snapshot(tmp_path: Path, rewrite: bool) -> None:
-    """What `coord snapshot save` writes."""
+    """The file that `coord snapshot save` writes."""
     machine = samples.machine_at(22)
     said = saved_snapshot.BackupMetadata(
         *("orders", f"{A.fingerprint:016x}{samples.GROUP_NUMBER:016x}", "a", 22, samples.TERM, machine.time),
@@ -192,7 +191,7 @@ def test_control_frames(rewrite: bool) -> None:
             assert protocol.receive_frame(theirs) == CONTROL[name]
 
 
-def test_all_golden_files_are_looked_at() -> None:
+def test_every_golden_file_is_checked() -> None:
     names = {f"{name}_v{version}.txt" for name in ("wire", "client") for version in VERSIONS}
     names |= {f"commands_v{version}.txt" for version in COMMANDS_OF}
     names |= {f"{name}_v1.txt" for name in ("batches", "identity", "segment", "snapshot", "backup", "control")}

@@ -10,17 +10,17 @@ _LINE_BYTES = 32
 
 
 def agrees(name: str, now: str, rewrite: bool) -> str:
-    """What the golden file says, once it is clear that today's code writes the same."""
+    """Assert that `now` equals the golden file `name`, and return the file's text."""
     path = HERE / name
     if rewrite:
         path.write_text(now, encoding="utf-8")
     golden = path.read_text(encoding="utf-8")
-    assert now == golden, f"{name}: what is written today is not what was written before"
+    assert now == golden, f"{name}: the current encoding differs from the golden file"
     return golden
 
 
 def to_text(name: str, data: bytes) -> str:
-    """A file's name, then its bytes in lines; a line for as many zero bytes as follow each other."""
+    """Return a file's name, followed by its bytes as lines of hex. A run of zero bytes takes a single line."""
     text, zeros = [name], 0
     for start in range(0, len(data), _LINE_BYTES):
         piece = data[start : start + _LINE_BYTES]

@@ -16,7 +16,7 @@ from pure.machine.reference import Reference
 
 
 def contents(machine: Machine) -> dict[str, Any]:
-    """All of the state, as the reference has it."""
+    """Return the machine's whole state in the form that the reference uses."""
     revision, rows = machine.store.view()
     names = ("value", "revision", "created", "version", "session", "expires_at")
     sessions = {
@@ -53,21 +53,23 @@ def expected_contents(reference: Reference) -> dict[str, Any]:
 
 
 class Invariants:
-    """What must be true of the reference's locks after every step, whatever the rules make of the commands."""
+    """Checks invariants of the reference's locks, which must hold after any command."""
 
     def __init__(self, reference: Reference) -> None:
         self.reference = reference
         #: The highest token that any hold of a lock and slot had in earlier steps.
         self.highest: dict[tuple[str, int], int] = {}
-        #: (session, request): the token, while it holds.
+        #: The token of each current hold, by (session, request).
         self.tokens: dict[tuple[int, int], int] = {}
 
     def check(self) -> None:
         seen: list[tuple[int, int]] = []
         for name, lock in self.reference.locks.view().items():
-            assert lock["holders"] or lock["queue"] or lock["delays"], f"{name} is kept for nothing"
+            assert lock["holders"] or lock["queue"] or lock["delays"], f"the unused lock {name} was not removed"
             for x, s, _ in lock["delays"].values():
-                assert s in (0, x) or s <= self.reference.time, f"{name} opens for some at {s}, for the rest at {x}"
+                assert s in (0, x) or s <= self.reference.time, (
+                    f"{name}: the shared delay ends at {s}, the exclusive at {x}"
+                )
             seen += [one[:2] for one in lock["holders"] + lock["queue"]]
             for slot in {hold[4] for hold in lock["holders"]}:
                 assert 0 <= slot < lock["permits"], f"{name} has no slot {slot}"
@@ -98,12 +100,12 @@ class Invariants:
 
 
 def recomputed(machine: Machine) -> int:
-    """The state hash, from nothing but a snapshot's bytes."""
+    """Return the state hash, computed only from a snapshot's bytes."""
     return read_state(machine.capture().chunks()).digest()
 
 
 def check_inside(machine: Machine) -> None:
-    """The invariants written beside the fields."""
+    """Check the invariants of the machine's internal fields."""
     _, rows = machine.store.view()
     assert machine.store.state_bytes == sum(len(key.encode()) + len(row[0]) + 256 for key, row in rows.items())
     owned: dict[int, set[str]] = {id: set() for id in machine.sessions}
@@ -135,7 +137,7 @@ def compare_entries(entries: Iterable[Entry], machine: Machine) -> None:
     for entry in entries:
         outcome = machine.apply(entry.index, entry.term, entry.time, entry.payload)
         expected = reference.apply(entry.index, entry.term, entry.time, entry.logical)
-        assert outcome == expected, f"{entry}: the machine says {outcome}, the reference {expected}"
+        assert outcome == expected, f"{entry}: the machine returned {outcome}, the reference {expected}"
         invariants.check()
         assert contents(machine) == expected_contents(reference), entry
         assert machine.next_due() == reference.next_due(), entry

@@ -17,7 +17,7 @@ Made = tuple[bytes, tuple[Any, ...]]
 
 KEYS = ["a", "b", "c/1", "c/2", "c/3", "d", "é", "\U0001f40d/x", "k" * 40]
 OWNERS = ["a", "b", "client"]
-#: Locks, with the permits most ask for.
+#: Lock names, each with the number of permits that most requests use.
 LOCKS = {"l": 1, "m": 1, "é/\U0001f512": 1, "pair": 2, "three": 3}
 SMALL = Limits(value_bytes=64, transaction_bytes=120, state_bytes=1400, keys=4, sessions=2, lock_requests=5, waiters=2)
 WIDE = Limits(
@@ -29,7 +29,7 @@ WIDE = Limits(
     lock_requests=1000,
     waiters=100,
 )
-#: Everything is granted at once or never.
+#: No request can wait: it is granted immediately or refused.
 NO_QUEUE = replace(WIDE, lock_requests=4, waiters=0)
 _TTLS = (5, 100, 1000)
 LIMIT_NAMES = ("value_bytes", "transaction_bytes", "state_bytes", "keys", "sessions", "lock_requests", "waiters")
@@ -51,15 +51,15 @@ class Entry:
     term: int
     time: int
     payload: bytes
-    #: As the reference takes it; None: no command.
+    #: The command in the form that the reference takes, or None for invalid bytes.
     logical: tuple[Any, ...] | None
 
 
 class Historian:
-    """Makes entries that know little of the state: many are duplicates, stale, conflicting or garbage."""
+    """Generates log entries with little regard for the state: many are duplicates, stale, conflicting or garbage."""
 
     def __init__(self, rng: random.Random, limits: Limits = WIDE, locks: float = 1.0, newest: bool = False) -> None:
-        """`locks`: how much more often locks are the subject than they would be.
+        """`locks` multiplies the frequency of lock commands.
 
         `newest` adds hold TTLs, cached locks and revocations, which need a machine from `newest_machine`.
         """
@@ -77,9 +77,9 @@ class Historian:
         self.epoch = 0
         #: Requests for locks made so far: (session, name, request).
         self.requests: list[tuple[int, str, int]] = []
-        #: Made, and on their way for longer than what was made after them.
+        #: Delayed commands, which later commands overtake.
         self.late: list[Made] = []
-        #: (session, name, request, token): what was once held.
+        #: Earlier holds, as (session, name, request, token).
         self.former: list[tuple[int, str, int, int]] = []
         self.reference = Reference(limits_as_dict(limits), NEWEST if newest else 1)
         keys = {self.put: 12, self.delete: 5, self.transaction: 8}
@@ -192,7 +192,7 @@ class Historian:
         return commands.set_epoch(self.epoch), ("epoch", self.epoch)
 
     def acquire(self) -> Made:
-        """Sometimes put aside to come later; then another command takes its place."""
+        """Return an acquire. Sometimes delay it, and return a cancel or a release instead."""
         rng = self.rng
         sender = self.sender(self.session())
         name = rng.choice(["l", "l", "l", *LOCKS])
@@ -213,7 +213,7 @@ class Historian:
         return made
 
     def overdue(self) -> tuple[bytes, tuple[Any, ...] | None]:
-        """One that was put aside."""
+        """Return a delayed command, or a new acquire if there is none."""
         return self.late.pop(self.rng.randrange(len(self.late))) if self.late else self.acquire()
 
     def release(self) -> Made:
@@ -224,7 +224,7 @@ class Historian:
         return made, ("release", *sender, name, request, token, successor)
 
     def cancel(self) -> Made:
-        """Of one that waits, holds, has ended, is on its way, or will never be."""
+        """Cancel a request that is waiting, held, ended, delayed, or never made."""
         rng = self.rng
         if self.requests and rng.random() < 0.8:
             session, name, request = rng.choice(self.requests[-12:])
@@ -273,7 +273,7 @@ class Historian:
         return commands.revoke(*fields), ("revoke", *fields)
 
     def hold(self) -> tuple[int, str, int, int]:
-        """(session, name, request, token) of a hold that is; often of one that was, or never was."""
+        """Return (session, name, request, token) of a current hold, or often of an ended or invented one."""
         rng = self.rng
         holds = [
             (hold["session"], name, hold["request"], hold["token"])
@@ -307,7 +307,7 @@ class Historian:
         return bytes([0xC1]) + rng.randbytes(rng.randrange(20)), None
 
     def session(self) -> int:
-        """One that lives, as a rule; sometimes one that is over or never was."""
+        """Usually return a live session, and sometimes an ended or unknown one."""
         rng = self.rng
         if self.reference.sessions and rng.random() < 0.85:
             return rng.choice([*self.reference.sessions])
@@ -316,7 +316,10 @@ class Historian:
         return rng.choice(self.sessions[-3:])
 
     def sender(self, session: int) -> tuple[int, int, int]:
-        """The next sequence, or one out of order; a low water that may lag or jump."""
+        """Return (session, sequence, low-water mark).
+
+        The sequence may be out of order, and the mark may lag or jump.
+        """
         rng = self.rng
         sequence = self.sequences.get(session, 0) + rng.choice([1, 1, 1, 1, 2, 3, -1])
         sequence = max(sequence, self.lows.get(session, 0) + 1)

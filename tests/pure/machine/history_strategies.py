@@ -32,7 +32,7 @@ shaped = st.tuples(operations, st.lists(fields, max_size=8)).map(lambda made: ms
 
 @st.composite
 def histories(draw: st.DrawFn) -> Entries:
-    """What careless members commit, with bytes of all kinds in place of some commands, and clocks that leap."""
+    """Generate a random history in which some commands are replaced by arbitrary bytes and the clock jumps."""
     rng = random.Random(draw(st.integers(0, 1 << 32)))
     historian = Historian(rng, locks=draw(st.sampled_from([1, 10])), newest=draw(st.booleans()))
     entries = [

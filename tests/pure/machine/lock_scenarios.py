@@ -16,7 +16,7 @@ EPOCH = 5
 
 
 class Locks:
-    """One machine, fed in order; each command takes the next sequence of its session. `acquire` is told by request."""
+    """Applies commands to one machine in order. Each command takes its session's next sequence number."""
 
     def __init__(self, limits: Limits | None = None, epoch: int = EPOCH) -> None:
         self.machine = Machine(limits)
@@ -40,7 +40,7 @@ class Locks:
         return self.machine.applied_index
 
     def token(self, index: int | None = None, epoch: int = EPOCH) -> int:
-        """Of a grant made by the entry at `index`; by the last one."""
+        """Return the token of a grant in the entry at `index`, by default the last entry."""
         return (epoch << EPOCH_SHIFT) | (self.index if index is None else index)
 
     def sender(self, session: int) -> tuple[int, int, int]:
@@ -61,13 +61,13 @@ class Locks:
         return sender[1], self.reply(commands.acquire(*sender, name, **options))
 
     def hold(self, session: int, name: str = "l", **options: Any) -> int:
-        """Ask for what must be granted at once; return the request."""
+        """Acquire a lock, assert that it is granted immediately, and return the request's id."""
         request, reply = self.ask(session, name, **options)
         assert reply[0] == replies.GRANTED, f"not granted, but answered {reply}"
         return request
 
     def wait(self, session: int, name: str = "l", **options: Any) -> int:
-        """Ask for what cannot be granted yet; return the request."""
+        """Request a lock, assert that the request waits, and return its id."""
         request, reply = self.ask(session, name, **options)
         assert reply == (replies.WAITING,), f"not waiting, but answered {reply}"
         return request

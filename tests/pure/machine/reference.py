@@ -40,7 +40,7 @@ class Reference:
         self.changes: list[tuple[int, str, bytes | None]] = []
 
     def apply(self, index: int, term: int, time: int, command: Command | None) -> Any:
-        """`command` None: bytes that are no command."""
+        """Apply one entry. `command` is None for invalid bytes."""
         self.index = index
         self.time = min(max(self.time, time), NEVER)
         if command is None:
@@ -242,7 +242,7 @@ class Reference:
         ttl = self.sessions.get(fields[1], {}).get("ttl", 0)
         return self._in_session(session, sequence, low, lambda _: self.locks.revoke(self.at, ttl, *fields))
 
-    # -- ends
+    # -- ending sessions and removing keys
 
     def _end(self, session: int, lost: bool) -> int:
         owned = sorted(key for key, record in self.keys.items() if record["session"] == session)

@@ -9,7 +9,7 @@ from typing import Any
 
 OK, QUOTA = 0, 6
 GRANTED, WAITING, DENIED, NOT_HELD, PERMITS_DIFFER, QUEUE_FULL = 9, 10, 11, 12, 13, 14
-#: A token is the epoch in front of a generation of this many bits.
+#: A token has the epoch in its high bits, and a generation in this many low bits.
 GENERATION_BITS = 39
 RECALL = 1_000_000_000
 NEVER = (1 << 63) - 1
@@ -22,14 +22,14 @@ def _id(request: Request) -> tuple[int, int]:
 
 
 class Locks:
-    """`at` in every call: (index, cluster time) of the entry being applied."""
+    """The lock table. In every method, `at` is the (index, cluster time) of the entry being applied."""
 
     def __init__(self) -> None:
         self.epoch = 0
-        #: By name: {"permits": int, "holders": [...], "queue": [...], "delays": {slot: {"x", "s", "owner"}}}.
-        #: Holders stand in the order in which they were granted, the queue in the order in which it is served. "x" is
-        #: the time before which nobody has the slot alone, "s" the time before which nobody shares it; 0: any time.
-        #: A holder may have the keys "cached", "revoked", and "ends", the time at which it expires.
+        #: By name: {"permits": int, "holders": [...], "queue": [...], "delays": {slot: {"x", "s", "owner"}}}. Holders
+        #: are in grant order, and the queue is in serving order. "x" is the end of the lock-delay for exclusive
+        #: requests, and "s" for shared ones; 0 means no delay. A holder may have the keys "cached", "revoked", and
+        #: "ends", the time at which it expires.
         self.locks: dict[str, dict[str, Any]] = {}
         #: When the recall of each lock's holders with the key "cached" ends.
         self.recalls: dict[str, int] = {}
@@ -84,7 +84,7 @@ class Locks:
             return (DENIED, lock["holders"][0]["owner"] if lock["holders"] else "")
         place = self._place(lock["queue"], priority)
         if slot is None and len(lock["queue"]) >= limits["waiters"] and (lock["queue"] or free is None):
-            # Also one who would be served at once, before all who wait: the queue is looked at first.
+            # This also refuses a request whose priority would get it served immediately: the limit is checked first.
             return (QUEUE_FULL, limits["waiters"])
         if sum(len(found["holders"]) + len(found["queue"]) for found in self.locks.values()) >= limits["lock_requests"]:
             return (QUOTA, "lock_requests", limits["lock_requests"])
@@ -215,8 +215,10 @@ class Locks:
                 self._serve(at, name)
 
     def end_session(self, at: tuple[int, int], session: int, lost: bool) -> None:
-        """All its waiters go, then its holders, then those locks are served. `lost`: it may not know, so the locks
-        stay closed for as long as it asked."""
+        """Remove the session's waiters, then its holders, and then serve the affected locks.
+
+        If the session was `lost`, its owner may still be working, so each hold's lock-delay applies.
+        """
         touched = set()
         for list_name in ("queue", "holders"):
             for name, lock in sorted(self.locks.items()):
@@ -239,8 +241,11 @@ class Locks:
         return next((hold for hold in self._holders(name) if _id(hold) == (session, request)), None)
 
     def next_due(self) -> int | None:
-        """Return when the first hold, recall or delay ends. The earlier of a delay's two times needs no timer:
-        while it lies ahead nobody shares the slot, so nobody who does can be lost and move only the other."""
+        """Return when the first hold, recall or delay ends.
+
+        The earlier of a delay's two times needs no timer. Until then the slot has no shared holder whose loss could
+        extend only the later time.
+        """
         delays = [times for lock in self.locks.values() for times in lock["delays"].values()]
         ends = [hold["ends"] for lock in self.locks.values() for hold in lock["holders"] if "ends" in hold]
         return min([*(max(times["x"], times["s"]) for times in delays), *ends, *self.recalls.values()], default=None)
@@ -250,9 +255,11 @@ class Locks:
         return events
 
     def view(self) -> dict[str, dict[str, Any]]:
-        """All of it as plain tuples: of each lock, permits; (session, request, owner, shared, slot, token, delay,
-        value, granted_at, granted) of who holds; (session, request, owner, shared, priority, delay, value, asked_at,
-        asked) of who waits; (x, s, owner) of each closed slot."""
+        """Return the whole table as plain tuples.
+
+        A holder is (session, request, owner, shared, slot, token, delay, value, granted_at, granted). A waiter is
+        (session, request, owner, shared, priority, delay, value, asked_at, asked). A lock-delay is (x, s, owner).
+        """
         holder = ("session", "request", "owner", "shared", "slot", "token", "delay", "value", "granted_at", "granted")
         waiter = ("session", "request", "owner", "shared", "priority", "delay", "value", "asked_at", "asked")
         return {
@@ -272,7 +279,7 @@ class Locks:
     # -- rules
 
     def first_free_slot(self, name: str, now: int) -> int | None:
-        """Where the head of the queue of `name` could be granted this moment; None: nowhere, or nobody waits."""
+        """Return the slot that the first waiter of `name` could get now, or None if there is no such slot or waiter."""
         lock = self.locks[name]
         return self._free_slot(lock, lock["queue"][0], now) if lock["queue"] else None
 
@@ -290,7 +297,7 @@ class Locks:
         return None
 
     def _reclaimable(self, lock: dict[str, Any], owner: str, now: int) -> int | None:
-        """The lowest slot that is closed because `owner` was lost, with nobody in it."""
+        """Return the lowest empty slot that is under a lock-delay because `owner` was lost, or None."""
         if self.epoch == 0:
             return None
         for slot in range(lock["permits"]):
@@ -302,7 +309,7 @@ class Locks:
 
     @staticmethod
     def _place(queue: list[Request], priority: int) -> int:
-        """Behind all that came earlier, but for those of lower priority at the end of the queue."""
+        """Return the queue position for a new request: at the end, but before trailing waiters of lower priority."""
         place = len(queue)
         while place and queue[place - 1]["priority"] < priority:
             place -= 1
@@ -327,7 +334,7 @@ class Locks:
         holders = self.locks[name]["holders"]
         others = [hold for hold in holders if hold["slot"] == slot]
         generation = others[0]["generation"] if others else at[0]
-        # Who joins has the token of the group: with a greater one, a reader would fence those who read already.
+        # A shared holder gets the existing holders' token, because a greater one would fence them out.
         names = ("session", "request", "owner", "shared", "delay", "value")
         holders.append(
             {
@@ -362,7 +369,7 @@ class Locks:
         if max(times["x"], times["s"]) <= now:
             times["owner"] = lost["owner"]
         elif times["owner"] != lost["owner"]:
-            # Closed because of two: neither may lift what is there for fear of the other.
+            # Two owners were lost. Neither may reclaim the slot, because that would end the other's lock-delay.
             times["owner"] = ""
         until = min(now + lost["delay"], NEVER)
         times["x"] = max(times["x"], until)

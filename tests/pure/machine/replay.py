@@ -18,14 +18,17 @@ Entries = list[tuple[int, int, int, bytes]]
 
 
 def bare_coord(package: str) -> None:
-    """Make `coord` a package without running what it imports."""
+    """Register `coord` as a package without running its `__init__.py`."""
     module = types.ModuleType("coord")
     module.__path__ = [package]
     sys.modules["coord"] = module
 
 
 def account(entries: Entries, cut_after: int) -> dict[str, Any]:
-    """Everything that must be the same everywhere. A second machine goes on from a snapshot cut after `cut_after`."""
+    """Return all results that must be deterministic.
+
+    A second machine continues from a snapshot that is taken after `cut_after` entries.
+    """
     from coord._consensus.machine.state_machine import Machine
     from coord._consensus.wire.version import NEWEST
 
@@ -60,7 +63,8 @@ def encode(entries: Entries, cut_after: int) -> str:
 def main() -> None:
     package, spare = sys.argv[1:]
     bare_coord(package)
-    # After the interpreter's own: another Python cannot load ours' compiled part, and msgpack then does without.
+    # Prefer this interpreter's own msgpack. The spare one may be compiled for another Python, and then falls back to
+    # its pure Python implementation.
     sys.path.append(spare)
     import msgpack
 
@@ -72,6 +76,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    # Its own folder is no place to import from: modules there have names of the standard library's.
+    # Remove this directory from the path, so that its modules cannot shadow the standard library.
     sys.path[:] = [entry for entry in sys.path if Path(entry or ".").resolve() != Path(__file__).resolve().parent]
     main()

@@ -1,4 +1,4 @@
-"""What a group does, and refuses, once a move has closed it."""
+"""The commands that a group accepts and refuses after a move to another back end has closed it."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def hands_over(machine, claim="claim"):
     ],
     ids=commands.kind_of,
 )
-def test_it_is_refused_and_so_is_its_duplicate_after_an_undo(payload, way):
+def test_a_write_is_refused_and_so_is_its_duplicate_after_an_undo(payload, way):
     machine = machine_after(commands.put(7, 2, 0, "k", b"old"))
     before = machine.store.digest(), machine.locks.digest()
     if way == "replay":
@@ -87,7 +87,7 @@ def test_the_hand_over_waits_for_two_phase_commits():
 
 
 @pytest.mark.parametrize("prefix", [RECORDS, NEWEST, RETRY_DELAYS])
-def test_jobs_are_noted_only_until_the_copy_may_begin(prefix):
+def test_job_records_are_accepted_only_until_the_copy_may_start(prefix):
     machine = machine_after(CLOSE)
     assert apply(machine, commands.put(7, 2, 0, prefix + "a", b"v"))[0] == replies.OK
     apply(machine, FREE)
@@ -99,7 +99,7 @@ def test_many_refusals_with_a_long_address_fit_in_messages():
     assert all(len(msgpack.packb(page)) <= PAGE_BYTES for page in pages_of(rows))
 
 
-def test_version_and_rights():
+def test_a_move_needs_version_2_and_admin_permission():
     assert replies.is_too_new(apply(machine_after(version=1), CLOSE))
     assert parse_permissions([]).denies(CLOSE) and parse_permissions(["admin", "read=some"]).denies(CLOSE)
     assert not parse_permissions(["admin"]).denies(CLOSE) and not parse_permissions(["admin", "read="]).denies(CLOSE)

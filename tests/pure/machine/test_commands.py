@@ -68,13 +68,13 @@ GOOD: list[bytes] = [
 
 
 @pytest.mark.parametrize("payload", GOOD)
-def test_what_is_made_is_read(payload: bytes) -> None:
+def test_an_encoded_command_decodes_unchanged(payload: bytes) -> None:
     command = command_checks.decode(payload)
     assert msgpack.packb(command) == payload
 
 
 HEAD = [commands.PUT, 7, 5, 4]
-#: Right as it is; the tests put one wrong field into each.
+#: Valid commands. The tests make one field of each invalid.
 ACQUIRE = [commands.ACQUIRE, 7, 5, 4, "l", False, 1, 0, True, 0, False, b""]
 RELEASE = [commands.RELEASE, 7, 5, 4, "l", 1, 1, ""]
 CANCEL = [commands.CANCEL, 7, 5, 4, "l", 1]
@@ -88,7 +88,7 @@ def changed(command: list[Any], place: int, *fields: Any) -> list[Any]:
     return [*command[:place], *fields, *command[place + len(fields) :]]
 
 
-#: What is wrong with the name of a lock, of any kind.
+#: Invalid lock names.
 BAD_NAMES: list[Any] = ["", "l" * 256, "é" * 128, b"l", None, 5, ["l"]]
 BAD_NUMBERS: list[Any] = [0, -1, SIGNED_MAX + 1, True, 1.0, None, "1", [1]]
 BAD_LOCK_COMMANDS: list[list[Any]] = [
@@ -202,13 +202,13 @@ BAD: list[Any] = [
 ]
 
 
-def test_what_the_bad_lock_commands_are_made_of_is_good() -> None:
+def test_the_bases_of_the_invalid_lock_commands_are_valid() -> None:
     for command in (ACQUIRE, RELEASE, CANCEL, SET_VALUE, DOWNGRADE):
         assert command_checks.decode(msgpack.packb(command))
     assert command_checks.decode(msgpack.packb([commands.TRANSACTION, 7, 5, 4, [COMPARE_HOLD], []]))
 
 
-def test_a_lock_command_with_one_thing_wrong_is_refused_and_answered() -> None:
+def test_a_lock_command_with_one_invalid_field_is_refused_and_answered() -> None:
     for command in BAD_LOCK_COMMANDS:
         print(command)
         refuse_and_answer(command)
@@ -226,13 +226,13 @@ def refuse_and_answer(command: Any) -> None:
         assert outcome is None
     else:
         assert outcome is None or outcome[2][0] == replies.BAD_COMMAND
-        assert (outcome is None) == (command[1] == 0), "who waits is told, if the command says who"
+        assert (outcome is None) == (command[1] == 0), "a command that names its sender must get a reply"
     assert (machine.locks.digest(), machine.store.digest(), machine.epoch) == before
     assert machine.take_lock_events() == []
 
 
 @pytest.mark.parametrize("command", BAD, ids=lambda command: repr(command)[:60])
-def test_what_is_no_command_is_refused(command: Any) -> None:
+def test_a_malformed_command_is_refused(command: Any) -> None:
     with pytest.raises(BadCommand):
         command_checks.decode(msgpack.packb(command))
 
@@ -268,8 +268,8 @@ def test_hostile_bytes_are_refused(payload: bytes) -> None:
     [b"\x80" * (2 << 20), (b"\x91" * 900 + b"\x90") * 2000, b"\xdc\x00\x80" * 700_000, b"\x92\x91\x90" * 700_000],
     ids=["maps", "deep", "wide", "many"],
 )
-def test_a_hostile_command_takes_no_memory_to_speak_of(filling: bytes) -> None:
-    """Every member reads it, when it is applied: two megabytes were 170 for a moment, and a third of a second."""
+def test_a_hostile_command_takes_little_memory(filling: bytes) -> None:
+    """Every member decodes each command. A 2 MB command once took 170 MB and a third of a second."""
     for start in (b"\x96\x22\x07\x05\x04", b"\x96\x22\x07\x05\x04\xdc\x00\x80", b"\xdd\x00\x1f\xff\x00\x22"):
         payload = start + filling
         tracemalloc.start()
@@ -281,7 +281,7 @@ def test_a_hostile_command_takes_no_memory_to_speak_of(filling: bytes) -> None:
             tracemalloc.stop()
 
 
-def test_a_command_as_long_as_can_be_is_read_and_one_longer_is_not() -> None:
+def test_the_size_limit_of_a_command_is_exact() -> None:
     frame = len(commands.put(7, 5, 4, "k", bytes(70_000))) - 70_000
     assert command_checks.decode(commands.put(7, 5, 4, "k", bytes(COMMAND_BYTES_MAX - frame)))
     with pytest.raises(BadCommand, match="the command is too large"):
@@ -306,7 +306,7 @@ def test_a_rejected_command_still_identifies_its_sender() -> None:
 
 
 def mutants(rng: random.Random) -> bytes:
-    """Near a valid command, or nothing like one."""
+    """Return a mutation of a valid command, or random bytes."""
     if rng.random() < 0.2:
         return rng.randbytes(rng.randrange(60))
     data = bytearray(rng.choice(GOOD))
@@ -336,7 +336,7 @@ def everything(machine: Machine) -> tuple[Any, ...]:
     )
 
 
-def test_applying_any_bytes_never_raises_and_what_is_refused_changes_nothing() -> None:
+def test_applying_any_bytes_never_raises_and_a_refused_command_changes_nothing() -> None:
     rng = random.Random(5)
     machine = Machine()
     machine.apply(1, 1, 1, commands.open_session(7, "owner", 1, 10))
@@ -395,7 +395,7 @@ def test_a_bad_key_is_refused_in_the_callers_thread(key: Any, error: type[Except
 
 
 @pytest.mark.parametrize("key", ["k", "k" * 512, "é" * 256, "\0", "a/b c"])
-def test_a_good_key_is_taken(key: str) -> None:
+def test_a_valid_key_is_accepted(key: str) -> None:
     commands.check_key(key)
     assert command_checks.decode(commands.delete(7, 1, 0, key))[4] == key
 

@@ -1,4 +1,4 @@
-"""The store as other threads see it, its order of keys, and its times."""
+"""The config store: consistent reads from other threads, the key index, frozen views, and key expiry."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def commit(store: ConfigStore, revision: int, keys: dict[str, bool]) -> None:
 
 
 def at_every_line(step: Callable[[], None], also: Callable[[], None], only: int | None = None) -> int:
-    """Run `step`; before each line of the store's code in it (or only that number) run `also`. Return how many."""
+    """Run `step`, and call `also` before each line of the store's code. Return the number of lines.
+
+    With `only`, call `also` only before the line at that position.
+    """
     lines = 0
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
@@ -65,7 +68,7 @@ def three_keys() -> ConfigStore:
 
 
 def everything(store: ConfigStore) -> list[tuple[int, dict[str, bytes]]]:
-    """What the store holds, read in every way there is; each is (revision of the youngest key, values)."""
+    """Read the store in every possible way, and return (revision, values) for each."""
     found: list[tuple[int, dict[str, bytes]]] = []
     revision, rows = store.view()
     found.append((revision, {key: row[0] for key, row in rows.items()}))
@@ -85,14 +88,14 @@ OLD = (1, {"a": b"1", "b": b"1", "c": b"1"})
 NEW = (2, {"a": b"2", "c": b"2", "d": b"2"})
 
 
-def test_a_change_is_seen_whole_whenever_a_reader_looks_during_it() -> None:
+def test_a_change_is_atomic_for_a_reader_at_any_point_during_it() -> None:
     store = three_keys()
     seen: list[tuple[int, dict[str, bytes]]] = []
     change = {"a": True, "b": False, "c": True, "d": True}
     lines = at_every_line(lambda: commit(store, 2, change), lambda: seen.extend(everything(store)))
     assert lines > 20
     assert everything(store) == [NEW] * 4
-    # All of one, then all of the other: nobody goes back, whichever ways of reading are mixed.
+    # Reads return the old state and then the new one. None goes back, even if different methods are mixed.
     switch = seen.index(NEW) if NEW in seen else len(seen)
     assert seen[:switch] == [OLD] * switch
     assert seen[switch:] == [NEW] * (len(seen) - switch)
@@ -126,7 +129,7 @@ def test_a_reader_sees_one_version_whenever_a_change_happens_during_its_read() -
 
 
 class PausedCommit:
-    """A commit on a thread of its own that stops before a given line of the store's code until it is let go."""
+    """A commit on its own thread, which pauses before a given line of the store's code until `finish` is called."""
 
     def __init__(self, store: ConfigStore, line: int) -> None:
         self._stopped = threading.Event()
@@ -148,9 +151,8 @@ class PausedCommit:
         self._thread.join()
 
 
-def test_a_key_read_while_a_change_began_is_not_ahead_of_what_is_read_next() -> None:
-    """A change begins during the read and stops half way: whoever saw its first key must not find the others as they
-    were."""
+def test_a_read_during_a_commit_is_never_newer_than_the_next_read() -> None:
+    """A commit starts during a read and pauses halfway. A reader that saw one new value must see all the others."""
     lines = at_every_line(lambda: commit(three_keys(), 2, {"c": True, "b": False, "a": True}), lambda: None)
     for writer_line in range(1, lines + 1):
         reader_line = 0
@@ -176,7 +178,7 @@ def test_a_key_read_while_a_change_began_is_not_ahead_of_what_is_read_next() -> 
                 break
 
 
-def test_a_range_over_a_store_that_never_rests_still_ends() -> None:
+def test_a_range_read_ends_although_the_store_keeps_changing() -> None:
     store = three_keys()
     revision = 1
 
@@ -187,14 +189,14 @@ def test_a_range_over_a_store_that_never_rests_still_ends() -> None:
 
     found: list[Any] = []
     for only in range(1, 60):
-        # A change before each of the first lines, as long as `range` tries to read past them.
+        # Commit a change before each of the first lines of `range` in turn.
         at_every_line(lambda: found.append(store.range("")), change, only=only)
         number, records = found[-1]
         assert {record.value for key, record in records if key == "a"} == {b"%d" % number}
 
 
 def test_readers_and_a_writer_on_threads_of_their_own() -> None:
-    """A writer moves a token between keys; every reader always finds exactly one, and time only moves on."""
+    """A writer moves a token between keys. Every reader finds exactly one token, and revisions never decrease."""
     store = ConfigStore()
     commit(store, 1, {"0": True, **{f"other{n}": True for n in range(50)}})
     stop = threading.Event()
@@ -220,7 +222,7 @@ def test_readers_and_a_writer_on_threads_of_their_own() -> None:
         return revision, [key for key, _ in records if not key.startswith("other")]
 
     def by_key() -> tuple[int, list[str]]:
-        # What a view shows is gone from a later look at the key alone only if the store has moved on.
+        # A key that a view contains may be missing from a later read only if the revision has increased.
         revision, tokens = by_view()
         if store.value(tokens[0]) is None and store.revision <= revision:
             wrong.append(("by key", revision, tokens))
@@ -248,7 +250,7 @@ KEYS = st.text(st.sampled_from("ab/\ud7ff\ue000\U0010ffffé"), min_size=1, max_s
 
 
 @given(st.lists(st.tuples(KEYS, st.booleans()), max_size=60), KEYS | st.just(""))
-def test_a_range_is_what_a_search_through_everything_finds(steps: list[tuple[str, bool]], prefix: str) -> None:
+def test_a_range_equals_a_scan_of_all_keys(steps: list[tuple[str, bool]], prefix: str) -> None:
     store = ConfigStore()
     for number, (key, there) in enumerate(steps):
         if there or store.row(key):
@@ -296,7 +298,7 @@ def test_keys_that_come_in_order_fill_their_blocks() -> None:
     assert index.blocks() == []
 
 
-def test_the_only_key_of_a_block_goes_though_its_neighbour_is_full() -> None:
+def test_the_only_key_of_a_block_can_be_removed_next_to_a_full_block() -> None:
     """This once stopped every member of a group at the same entry, and again whenever they were started."""
     index = KeyIndex()
     keys = [f"{number:03d}" for number in range(129)]
@@ -308,7 +310,7 @@ def test_the_only_key_of_a_block_goes_though_its_neighbour_is_full() -> None:
 
 
 def test_the_index_is_right_whatever_is_full_or_empty() -> None:
-    """Keys come and go in blocks so small that all there is happens."""
+    """Add and remove keys with tiny blocks, so that every kind of split and merge happens."""
     rng, existing = random.Random(1), set[str]()
     with patch.multiple(key_index, _BLOCK_MAX=6, _BLOCK_FILLED=4, _BLOCK_MIN=2):
         index = KeyIndex()
@@ -321,7 +323,7 @@ def test_the_index_is_right_whatever_is_full_or_empty() -> None:
             assert all(0 < len(block) <= 6 for block in index.blocks())
 
 
-def test_an_order_taken_stays_as_it_was() -> None:
+def test_returned_blocks_do_not_change_with_the_index() -> None:
     index = KeyIndex(["b", "a", "c"])
     taken = index.blocks()
     for key in "dxyz":
@@ -332,11 +334,11 @@ def test_an_order_taken_stays_as_it_was() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The store as it was at one moment.
+# Frozen views of the store.
 
 
 @given(st.lists(st.lists(st.tuples(st.sampled_from("abcdef"), st.booleans()), min_size=1, max_size=4), max_size=30))
-def test_a_frozen_store_is_a_copy_that_was_not_made(steps: list[list[tuple[str, bool]]]) -> None:
+def test_a_frozen_store_behaves_like_a_copy(steps: list[list[tuple[str, bool]]]) -> None:
     store = ConfigStore()
     taken: list[tuple[Frozen, int, dict[str, Row]]] = []
     for number, step in enumerate(steps):
@@ -344,7 +346,7 @@ def test_a_frozen_store_is_a_copy_that_was_not_made(steps: list[list[tuple[str, 
         changes = {key: there for key, there in step if there or store.row(key)}
         if changes:
             commit(store, number + 1, changes)
-        # Half of them are looked at on the way, the others only at the end.
+        # Half of the views are read between changes, the others only at the end.
         for frozen, _, rows in taken[::2]:
             assert frozen.get("a") == (pack(rows["a"]) if "a" in rows else None)
     for frozen, revision, rows in taken:
@@ -366,7 +368,7 @@ def test_a_frozen_store_survives_the_replacement_of_the_store() -> None:
     assert store.freeze().get("a") == pack(row(6, "a"))
 
 
-def test_a_frozen_store_is_right_whenever_a_change_happens_during_a_look() -> None:
+def test_a_frozen_store_is_unaffected_by_a_change_during_a_read() -> None:
     line = 0
     while True:
         line += 1
@@ -393,7 +395,7 @@ def test_changes_that_no_reader_needs_are_not_kept() -> None:
     assert store._version[4].next is None
 
 
-def test_rows_are_taken_apart_piece_by_piece() -> None:
+def test_a_frozen_store_frees_its_rows_in_small_steps() -> None:
     store = ConfigStore(1, ((f"{number:04d}", row(1)) for number in range(1000)))
     frozen = store.freeze()
     store.become(ConfigStore())
@@ -408,7 +410,7 @@ def test_rows_are_taken_apart_piece_by_piece() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.integers(0, 6), st.booleans()), max_size=60))
-def test_expiry_is_a_sorted_list_of_what_is_due(steps: list[tuple[str, int, bool]]) -> None:
+def test_expiry_returns_due_keys_in_order(steps: list[tuple[str, int, bool]]) -> None:
     expiry = Expiry()
     times: dict[str, int] = {}
     for key, time, take in steps:

@@ -30,7 +30,7 @@ class General(Machine):
 
 
 class Counting(Machine):
-    """Counts what the short path took."""
+    """Counts the entries that took the fast path."""
 
     taken = 0
 
@@ -41,7 +41,7 @@ class Counting(Machine):
 
 
 def seen(machine: Machine) -> dict[str, Any]:
-    """Everything that can be told of a machine without changing it, except for its snapshot and its hash."""
+    """Return all state of a machine that can be read without changing it, except its snapshot and its hash."""
     store = machine.store
     return {
         "index and time": (machine.applied_index, machine.time, machine.next_due()),
@@ -57,42 +57,42 @@ def seen(machine: Machine) -> dict[str, Any]:
 
 
 def run_both(entries: Entries, every: int = 1) -> int:
-    """Apply `entries` on both paths; return how many the short one took."""
+    """Apply `entries` on both paths, compare the results, and return how many took the fast path."""
     short, general = (
         Counting(history_revisions=20, history_bytes=6000),
         General(history_revisions=20, history_bytes=6000),
     )
     for number, entry in enumerate(entries):
         frozen = [machine.store.freeze() for machine in (short, general)]
-        assert short.apply(*entry) == general.apply(*entry), f"another reply to {entry}"
-        assert short.take_changes() == general.take_changes(), f"other changes told by {entry}"
-        assert short.take_session_events() == general.take_session_events(), f"other sessions after {entry}"
-        assert short.take_lock_events() == general.take_lock_events(), f"other locks after {entry}"
+        assert short.apply(*entry) == general.apply(*entry), f"the replies to {entry} differ"
+        assert short.take_changes() == general.take_changes(), f"the key changes of {entry} differ"
+        assert short.take_session_events() == general.take_session_events(), f"the session events of {entry} differ"
+        assert short.take_lock_events() == general.take_lock_events(), f"the lock events of {entry} differ"
         if number % every == 0:
-            assert seen(short) == seen(general), f"something differs after {entry}"
-            assert short.state_hash == general.state_hash, f"another hash after {entry}"
+            assert seen(short) == seen(general), f"the states differ after {entry}"
+            assert short.state_hash == general.state_hash, f"the hashes differ after {entry}"
             before = [[(key, one.get(key)) for key in one] for one in frozen]
-            assert before[0] == before[1], f"a snapshot under way saw {entry}"
-    assert list(short.capture().chunks()) == list(general.capture().chunks()), "other snapshots"
+            assert before[0] == before[1], f"a snapshot in progress saw {entry}"
+    assert list(short.capture().chunks()) == list(general.capture().chunks()), "the snapshots differ"
     replayed = Machine()
     for start in range(0, len(entries), 40):
         replayed.replay((term, time, [payload]) for _, term, time, payload in entries[start : start + 40])
-    assert seen(replayed) == {**seen(general), "history": (general.store.revision, [])}, "another state after a replay"
-    assert replayed.state_hash == general.state_hash, "another hash after a replay"
-    assert list(replayed.capture().chunks()) == list(general.capture().chunks()), "another snapshot after a replay"
+    assert seen(replayed) == {**seen(general), "history": (general.store.revision, [])}, "the replayed state differs"
+    assert replayed.state_hash == general.state_hash, "the replayed hash differs"
+    assert list(replayed.capture().chunks()) == list(general.capture().chunks()), "the replayed snapshot differs"
     return short.taken
 
 
-def test_any_history() -> None:
+def test_both_paths_agree_on_random_histories() -> None:
     taken = 0
     for seed in seeds(60):
         entries = [(one.index, one.term, one.time, one.payload) for one in Historian(random.Random(seed)).entries(150)]
         taken += run_both(entries, every=10)
-    assert taken > 100, "hardly anything took the short path"
+    assert taken > 100, "too few entries took the fast path"
 
 
 def puts(rng: random.Random, count: int) -> Iterator[bytes]:
-    """Mostly plain puts, and what is almost one: a wrong type, a number out of range, a byte too many."""
+    """Yield plain puts and near misses: a wrong type, a number out of range, or an extra byte."""
     keys = [f"k/{number}" for number in range(12)]
     odd = ["é", "k" * KEY_BYTES_MAX, "k" * (KEY_BYTES_MAX + 1), ""]
     sequence = rng.choice([2, 2 + WINDOW])
@@ -137,7 +137,7 @@ def puts(rng: random.Random, count: int) -> Iterator[bytes]:
         yield rng.choice([payload] * 30 + [payload + b"\0", payload[:-1], b"\x99" + payload[1:-1] + b"\xd0\xff"])
 
 
-def test_what_is_almost_a_plain_put() -> None:
+def test_both_paths_agree_on_nearly_plain_puts() -> None:
     taken = 0
     for seed in seeds(40):
         rng, time, entries = random.Random(seed), 0, []
@@ -145,7 +145,7 @@ def test_what_is_almost_a_plain_put() -> None:
             time += rng.choice([0, 1, 5, -3, 20_000])
             entries.append((index, 1, max(0, time), payload))
         taken += run_both(entries, every=5)
-    assert taken > 1000, "hardly anything took the short path"
+    assert taken > 1000, "too few entries took the fast path"
 
 
 @pytest.mark.parametrize("size", [0, 1, HARMLESS_BYTES - 40, HARMLESS_BYTES, 1 << 16, (1 << 16) + 1])
@@ -155,8 +155,8 @@ def test_values_of_all_sizes(size: int) -> None:
     assert run_both(entries) == (size < HARMLESS_BYTES - 20)
 
 
-def test_a_reader_in_the_middle_of_it_sees_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the short path is at work, whoever reads gets what was there before, and its revision."""
+def test_a_reader_during_a_fast_put_sees_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Until the fast path finishes, a reader gets the previous values and the previous revision."""
     machine = Machine()
     store = machine.store
     machine.apply(1, 1, 1, commands.open_session(7, "a", 1, 10))

@@ -43,7 +43,7 @@ def test_revisions_are_bounded_and_the_boundary_loses_nothing() -> None:
     deletion: Write = ("a", put("a", 3)[2], None)
     history.append(5, [deletion])
     history.append(6, [put("b", 6)])
-    # Compacted to 3: who has seen everything up to just there resumes, and gets the delete at 5.
+    # Compacted to 3: a watch that has seen exactly revision 3 can resume, and gets the delete at 5.
     assert history.compacted == 3
     assert history.since(3) == [(5, [deletion]), (6, [put("b", 6)])]
     assert history.since(2) is None
@@ -86,7 +86,7 @@ def test_the_history_respects_its_limits_and_returns_whole_revisions() -> None:
     assert machine.compacted == 2
     assert machine.changes_since(1) is None
     assert [change.revision for change in machine.changes_since(2) or []] == [4, 4, 5]
-    # Taken independently of history, which the watch of the present never needs.
+    # `take_changes` does not depend on the history, so a live watch still gets every change.
     assert len(machine.take_changes()) == 5
     assert machine.take_changes() == []
 
@@ -101,7 +101,7 @@ def test_no_history_at_all() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What differs when a snapshot takes the place of the state.
+# The difference between the state and a snapshot that replaces it.
 
 
 def commit(store: ConfigStore, revision: int, keys: dict[str, bool]) -> None:
@@ -118,7 +118,7 @@ def commit(store: ConfigStore, revision: int, keys: dict[str, bool]) -> None:
 
 
 class Pair:
-    """A store, and one that is to take its place; both went through the same, the second through more."""
+    """A store and its replacement. The tests apply the same changes to both, and more to the replacement."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -142,8 +142,8 @@ def told(difference: Difference, at_a_time: int) -> list[KeyChange]:
     return found
 
 
-def test_a_difference_worked_out_beside_is_the_one_there_is_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The old store goes on while the two are compared, and the new one once it has taken its place."""
+def test_a_difference_computed_in_the_background_equals_the_final_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old store changes during the comparison, and the new one changes after it has replaced the old."""
     monkeypatch.setattr(history, "_SORTED_MAX", 4)
     monkeypatch.setattr(history, "_BUCKET_BITS", 2)
     for seed in seeds(100):
@@ -204,7 +204,7 @@ def diverge(seed: int) -> None:
     assert not revisions or revisions[0] > seen or revisions[0] == max(seen, pair.new.revision)
 
 
-def test_what_is_compared_already_is_not_compared_again() -> None:
+def test_a_store_is_not_compared_twice() -> None:
     old, new = ConfigStore(), ConfigStore()
     commit(new, 3, {"a": True})
     assert len(old.differences(new)) == 1
@@ -212,7 +212,7 @@ def test_what_is_compared_already_is_not_compared_again() -> None:
     assert old.differences(new) == []
 
 
-def test_a_long_comparison_lets_others_go_on() -> None:
+def test_a_long_comparison_yields_the_gil() -> None:
     old, new = ConfigStore(), ConfigStore()
     for number in range(20 * STRIDE):
         commit(new, number + 1, {f"{number % 7}/{number}": True})
@@ -229,8 +229,8 @@ def test_a_long_comparison_lets_others_go_on() -> None:
     assert [change.revision for change in told(difference, 100)] == list(range(1, 20 * STRIDE + 1))
 
 
-def test_a_watch_begins_with_what_is_there_at_that_moment() -> None:
-    """Whatever changes while it is prepared, the order is that of the revisions."""
+def test_the_initial_events_of_a_watch_are_the_current_state() -> None:
+    """The events are in revision order, even if keys change while they are prepared."""
     for seed in seeds(40):
         rng, store, revision = random.Random(seed), ConfigStore(), 0
 
@@ -257,8 +257,8 @@ def test_a_watch_begins_with_what_is_there_at_that_moment() -> None:
         assert told == [(PUT, key, record, record.revision, False) for key, record in expected]
 
 
-def test_several_threads_may_take_what_a_watch_begins_with() -> None:
-    """One of them is interrupted in Python code, here at the hash of a key, and another one goes on."""
+def test_several_threads_may_consume_the_initial_events() -> None:
+    """One thread is interrupted in Python code, here in the hash of a key, and another one continues."""
     readers, found = [], []
 
     class Key(str):

@@ -26,7 +26,7 @@ def holders_at(machine, time):
 
 
 @each
-def test_version_and_rights(payload):
+def test_hold_ttls_need_version_2_and_the_lock_permission(payload):
     assert replies.is_too_new(apply(machine_after(version=1), payload))
     assert parse_permissions(["lock=other", "write="]).denies(payload)
     assert not parse_permissions(["lock=job"]).denies(payload)
@@ -45,7 +45,7 @@ def test_only_its_session_renews_a_hold_and_only_by_its_name():
         assert apply(machine, commands.renew_hold(session, sequence, 0, name, request, 1)) == replies.NOT_HELD_REPLY
 
 
-def test_a_ttl_runs_from_the_grant_and_a_delay_follows_also_after_a_snapshot():
+def test_a_ttl_counts_from_the_grant_and_a_lock_delay_follows_even_after_a_snapshot():
     machine, restored = machine_after(RENEW, WAIT, commands.acquire(7, 4, 0, "job")), machine_after()
     restored.restore(machine.capture().chunks())
     for one in (machine, restored):
@@ -77,7 +77,7 @@ def test_a_pin_keeps_the_lock_beyond_the_ttl():
 
 
 @pytest.mark.parametrize("ttls", list(permutations([5, 20, 40])))
-def test_the_holder_ends_first_in_whatever_order_renewals_are_applied_and_answered(ttls):
+def test_the_holders_lease_ends_before_the_hold_for_any_order_of_renewals(ttls):
     for steps in sorted(set(permutations([0, 0, 1, 1, 2, 2]))):
         machine, lease = machine_after(RENEW), HoldLease(10, 0, Options())
         renewals = [lease.send(ttl, 0) for ttl in ttls]

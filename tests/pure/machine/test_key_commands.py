@@ -62,7 +62,7 @@ def test_an_intent_that_compares_large_values_fits_a_snapshot():
     assert ID in read_state(machine.capture().chunks()).transactions.records
 
 
-def test_a_renewal_is_no_change_even_if_a_snapshot_brings_it():
+def test_a_renewal_is_not_a_change_even_in_a_snapshot():
     behind, ahead = machine_after(PUT), machine_after(PUT)
     cut = ahead.capture()
     apply(ahead, RENEW)
@@ -101,7 +101,7 @@ def test_too_many_keys_are_not_deleted():
 
 
 @each
-def test_rights(payload):
+def test_key_commands_need_permission_for_their_keys(payload):
     assert not parse_permissions(["write=p/"]).denies(payload)
     assert parse_permissions(["write=q/", "lock="]).denies(payload)
     assert bool(parse_permissions(["read=p/"]).denies(payload)) == (payload != COMPARE)
@@ -110,7 +110,7 @@ def test_rights(payload):
 
 @pytest.mark.parametrize("begins", [b"\x95", b"\x95\xcc", b"\xdc\x00\x05"])
 @pytest.mark.parametrize("prefix", [ENDING[:1], ENDING, ENDING + "0"])
-def test_only_an_admin_deletes_what_ends_sessions(begins, prefix):
+def test_only_an_admin_deletes_the_keys_that_end_sessions(begins, prefix):
     payload = begins + commands.delete_prefix(7, 9, 0, prefix)[1:]
     assert "admin" in DEFAULT_PERMISSIONS.denies(payload)
     assert not parse_permissions(["admin"]).denies(payload)

@@ -28,7 +28,7 @@ def locks() -> Locks:
 # Grants, tokens, the epoch.
 
 
-def test_a_free_lock_is_granted_in_the_entry_that_asks(locks: Locks) -> None:
+def test_a_free_lock_is_granted_in_the_entry_that_requests_it(locks: Locks) -> None:
     request, reply = locks.ask(A, delay=3, value=b"host 1")
     assert reply == (replies.GRANTED, locks.token(), 0)
     held = locks.machine.locks.hold(A, request)
@@ -37,7 +37,7 @@ def test_a_free_lock_is_granted_in_the_entry_that_asks(locks: Locks) -> None:
     assert locks.events() == [(GRANTED, "l", A, request)]
 
 
-def test_a_held_lock_makes_the_next_wait_and_goes_to_it_when_it_is_released(locks: Locks) -> None:
+def test_a_request_for_a_held_lock_waits_and_is_granted_on_release(locks: Locks) -> None:
     first = locks.hold(A)
     second = locks.wait(B, delay=4, value=b"v", priority=2)
     asked = locks.index
@@ -87,7 +87,7 @@ def test_nothing_is_granted_before_there_is_an_epoch_and_everything_is_served_wi
     assert locks.waiting("a") == [(B, behind)]
 
 
-def test_the_epoch_only_rises_and_is_in_front_of_every_token(locks: Locks) -> None:
+def test_the_epoch_only_rises_and_prefixes_every_token(locks: Locks) -> None:
     for epoch in (EPOCH, EPOCH - 1, 1):
         locks.apply(commands.set_epoch(epoch))
         assert locks.machine.epoch == EPOCH
@@ -101,7 +101,7 @@ def test_the_epoch_only_rises_and_is_in_front_of_every_token(locks: Locks) -> No
     assert old_token < reply[1] < 1 << 63
 
 
-def test_a_duplicate_is_answered_as_at_first_and_asks_for_nothing_more(locks: Locks) -> None:
+def test_a_duplicate_gets_the_original_reply_and_has_no_effect(locks: Locks) -> None:
     sender = locks.sender(A)
     payload = commands.acquire(*sender, "l")
     granted = locks.apply(payload)
@@ -109,14 +109,14 @@ def test_a_duplicate_is_answered_as_at_first_and_asks_for_nothing_more(locks: Lo
     late = commands.acquire(*locks.sender(B), "l")
     assert locks.reply(late) == (replies.WAITING,)
     locks.release(A, sender[1])
-    # It was granted meanwhile; a duplicate is told what the first was.
+    # The request has been granted since, but its duplicate still gets the original reply.
     assert locks.reply(late) == (replies.WAITING,)
     assert locks.apply(payload) == granted
     assert locks.held_by() == [(B, 1)]
     assert locks.waiting() == []
 
 
-def test_without_a_session_nothing_is_asked_or_given_up(locks: Locks) -> None:
+def test_lock_commands_without_a_session_have_no_effect(locks: Locks) -> None:
     request = locks.hold(A)
     token = locks.token()
     locks.events()
@@ -160,7 +160,7 @@ def test_a_nonblocking_request_gets_only_a_free_lock_and_never_overtakes_waiters
     assert locks.ask(B, wait=False)[1] == (replies.DENIED, "owner 7")
     locks.downgrade(A, holder)
     waiting = locks.wait(B)
-    # It could join, but somebody waits.
+    # This request could share the lock, but another request is waiting.
     assert locks.ask(C, wait=False, shared=True)[1] == (replies.DENIED, "owner 7")
     locks.cancel(B, waiting)
     assert locks.ask(C, wait=False, shared=True)[1][0] == replies.GRANTED
@@ -168,7 +168,7 @@ def test_a_nonblocking_request_gets_only_a_free_lock_and_never_overtakes_waiters
     assert len(locks.machine.sessions[B].requests) == 0
 
 
-def test_who_is_denied_leaves_nothing(locks: Locks) -> None:
+def test_a_denied_request_leaves_no_state(locks: Locks) -> None:
     locks.hold(A)
     before = locks.machine.locks.digest()
     locks.events()
@@ -224,7 +224,7 @@ def test_holders_and_waiters_together_have_a_limit() -> None:
     locks.hold(A, "free")
 
 
-def test_over_its_limits_only_what_ends_requests_passes(locks: Locks) -> None:
+def test_over_the_limits_only_releases_and_cancels_are_accepted(locks: Locks) -> None:
     first = locks.hold(A)
     second = locks.wait(B)
     third = locks.wait(C)
@@ -236,7 +236,7 @@ def test_over_its_limits_only_what_ends_requests_passes(locks: Locks) -> None:
     assert locks.held_by() == [(B, second)]
 
 
-def test_a_refused_request_is_refused_again_to_its_duplicate(locks: Locks) -> None:
+def test_the_duplicate_of_a_denied_request_is_denied_too(locks: Locks) -> None:
     first = locks.hold(A)
     sender = locks.sender(B)
     payload = commands.acquire(*sender, "l", wait=False)
@@ -255,7 +255,7 @@ def test_shared_holders_have_one_token(locks: Locks) -> None:
     assert reply == (replies.GRANTED, locks.token(), 0)
     second, joined = locks.ask(B, shared=True)
     assert joined == reply
-    # The first leaves; who comes now joins the same group.
+    # The first holder leaves. A new shared holder still gets the same token.
     locks.release(A, first)
     assert locks.ask(C, shared=True)[1] == reply
     assert [hold.token for hold in locks.machine.locks.holders("l")] == [reply[1]] * 2
@@ -270,13 +270,13 @@ def test_a_new_group_of_shared_holders_has_a_new_token(locks: Locks) -> None:
 
 
 def test_a_shared_holder_that_joins_in_a_new_epoch_gets_the_existing_token(locks: Locks) -> None:
-    """A greater one would shut out at the resource those who read already."""
+    """A greater token would fence the existing readers out of the resource."""
     _, reply = locks.ask(A, shared=True)
     locks.apply(commands.set_epoch(EPOCH + 1))
     assert locks.ask(B, shared=True)[1] == reply
 
 
-def test_a_reader_behind_a_waiting_writer_waits_and_then_all_readers_come_at_once(locks: Locks) -> None:
+def test_readers_behind_a_waiting_writer_wait_and_are_then_granted_together(locks: Locks) -> None:
     reader = locks.hold(A, shared=True)
     writer = locks.wait(B)
     behind = [(C, locks.wait(C, shared=True)), (A, locks.wait(A, shared=True))]
@@ -300,7 +300,7 @@ def test_a_reader_with_priority_joins_before_a_waiting_writer(locks: Locks) -> N
     locks.hold(C, shared=True, priority=1)
 
 
-def test_sharing_a_lock_of_many_permits_is_no_command(locks: Locks) -> None:
+def test_a_shared_request_with_several_permits_is_invalid(locks: Locks) -> None:
     assert locks.ask(A, shared=True, permits=2)[1] == (replies.BAD_COMMAND, "invalid number of permits")
 
 
@@ -325,7 +325,7 @@ def test_permits_have_numbers_and_the_lowest_free_one_is_given(locks: Locks) -> 
     assert locks.ask(C, permits=3)[1][2] == 0
 
 
-def test_all_must_say_the_same_permits_until_the_lock_is_forgotten(locks: Locks) -> None:
+def test_all_requests_must_have_the_same_permits_until_the_lock_is_removed(locks: Locks) -> None:
     request = locks.hold(A, permits=2)
     before = locks.machine.locks.digest()
     for options in ({}, {"permits": 3}, {"permits": 3, "wait": False}, {"shared": True}, {"permits": 1000}):
@@ -335,7 +335,7 @@ def test_all_must_say_the_same_permits_until_the_lock_is_forgotten(locks: Locks)
     locks.hold(B, permits=3)
 
 
-def test_as_many_permits_as_can_be(locks: Locks) -> None:
+def test_the_maximum_number_of_permits_works(locks: Locks) -> None:
     for slot in range(commands.PERMITS_MAX):
         sender = A, slot + 1, slot
         assert locks.reply(commands.acquire(*sender, "l", permits=1000)) == (replies.GRANTED, locks.token(), slot)
@@ -399,13 +399,13 @@ def test_a_blocked_successor_moves_to_the_head_of_the_queue(locks: Locks) -> Non
     writers = [locks.wait(B), locks.wait(C)]
     locks.release(A, first, successor="owner 9")
     assert locks.waiting() == [(C, writers[1]), (B, writers[0])]
-    # Who comes later goes behind all of its own priority, and before lower ones.
+    # A later request queues behind those of its own priority, and before lower ones.
     last = locks.wait(A)
     urgent = locks.wait(A, priority=1)
     assert locks.waiting() == [(A, urgent), (C, writers[1]), (B, writers[0]), (A, last)]
 
 
-def test_a_cancelled_waiter_that_was_in_the_way_lets_the_next_in(locks: Locks) -> None:
+def test_cancelling_a_blocking_waiter_lets_the_next_one_in(locks: Locks) -> None:
     holder = locks.hold(A, shared=True)
     writer = locks.wait(B)
     reader = locks.wait(C, shared=True)
@@ -423,7 +423,7 @@ def test_a_cancelled_holder_gives_the_lock_to_the_next_without_delay(locks: Lock
     assert locks.machine.locks.delayed("l") == {}
 
 
-def test_a_cancel_of_nothing_says_so(locks: Locks) -> None:
+def test_cancelling_an_unknown_request_reports_no_change(locks: Locks) -> None:
     holder = locks.hold(A)
     assert locks.cancel(A, holder, "other") == (replies.OK, locks.index, 0)
     assert locks.cancel(B, holder) == (replies.OK, locks.index, 0)
@@ -432,14 +432,14 @@ def test_a_cancel_of_nothing_says_so(locks: Locks) -> None:
     assert locks.cancel(A, holder) == (replies.OK, locks.index, 0)
 
 
-def test_what_was_cancelled_before_it_came_is_not_done_when_it_comes(locks: Locks) -> None:
+def test_an_acquire_that_arrives_after_its_cancel_has_no_effect(locks: Locks) -> None:
     asking = commands.acquire(A, 1, 0, "l")
     assert locks.reply(commands.cancel(A, 2, 0, "l", 1)) == (replies.OK, locks.index, 0)
     for _ in range(2):
         assert locks.apply(asking) == (A, 1, (replies.CANCELLED,))
     assert locks.machine.locks.names() == []
     assert locks.machine.sessions[A].requests == {}
-    # Other commands of that number are no more done than the request.
+    # Any other command with that sequence number is cancelled too.
     assert locks.reply(commands.put(A, 1, 0, "k", b"")) == (replies.CANCELLED,)
 
 
@@ -451,7 +451,7 @@ def test_a_cancel_does_not_change_a_reply_that_was_given(locks: Locks) -> None:
     assert locks.held_by() == []
 
 
-def test_a_cancel_of_what_was_acknowledged_leaves_no_reply(locks: Locks) -> None:
+def test_cancelling_an_acknowledged_request_stores_no_reply(locks: Locks) -> None:
     locks.apply(commands.put(A, 5, 4, "k", b""))
     for request in (3, 4):
         locks.apply(commands.cancel(A, request + 3, 4, "l", request))
@@ -473,7 +473,7 @@ def test_cancels_cannot_make_a_session_remember_more_than_its_window(locks: Lock
     assert restored.state_hash == locks.machine.state_hash
 
 
-def test_a_cancel_that_names_itself_is_answered_like_any(locks: Locks) -> None:
+def test_a_cancel_that_names_itself_gets_a_normal_reply(locks: Locks) -> None:
     payload = commands.cancel(A, 1, 0, "l", 1)
     assert locks.reply(payload) == (replies.OK, locks.index, 0)
     assert locks.reply(payload) == (replies.OK, locks.index - 1, 0)
@@ -483,7 +483,7 @@ def test_a_cancel_that_names_itself_is_answered_like_any(locks: Locks) -> None:
 # Value, downgrade, compare.
 
 
-def test_the_value_of_a_hold_changes_and_nothing_else(locks: Locks) -> None:
+def test_set_value_changes_only_the_value(locks: Locks) -> None:
     request = locks.hold(A, value=b"old")
     before = locks.machine.locks.hold(A, request)
     assert before is not None
@@ -527,19 +527,19 @@ def test_a_downgrade_has_a_new_token_and_admits_shared_waiters(locks: Locks) -> 
     assert locks.events() == [(CHANGED, "l", A, request), *((GRANTED, "l", *reader) for reader in readers)]
     held = locks.machine.locks.hold(A, request)
     assert held is not None
-    assert (held.granted, held.granted_at) == (since, 1000), "it is held since it was granted"
-    # The old token is good for nothing any more.
+    assert (held.granted, held.granted_at) == (since, 1000), "a downgrade keeps the time of the grant"
+    # The old token is no longer valid.
     assert locks.release(A, request, token=granted[1]) == (replies.NOT_HELD,)
 
 
-def test_what_is_shared_or_has_many_permits_is_not_downgraded(locks: Locks) -> None:
+def test_a_shared_hold_or_a_semaphore_cannot_be_downgraded(locks: Locks) -> None:
     shared = locks.hold(A, "shared", shared=True)
     many = locks.hold(A, "many", permits=2)
     assert locks.downgrade(A, shared, "shared") == (replies.NOT_HELD,)
     assert locks.downgrade(A, many, "many") == (replies.NOT_HELD,)
 
 
-def test_a_transaction_on_condition_of_a_hold_is_done_while_it_is_held_and_not_after(locks: Locks) -> None:
+def test_a_transaction_conditional_on_a_hold_succeeds_only_while_it_is_held(locks: Locks) -> None:
     request = locks.hold(A)
     token = locks.token()
     condition = commands.compare_hold("l", A, request, token)
@@ -548,7 +548,7 @@ def test_a_transaction_on_condition_of_a_hold_is_done_while_it_is_held_and_not_a
     def attempt(session: int, *compares: Any) -> Any:
         return locks.reply(commands.transaction(*locks.sender(session), compares, write))
 
-    # Anybody may check a hold.
+    # Any session may use the hold as a condition.
     assert attempt(A, condition) == (replies.OK, locks.index, 1)
     assert attempt(B, condition) == (replies.OK, locks.index, 1)
     wrong = [
@@ -579,7 +579,7 @@ def test_a_refused_condition_is_remembered_and_kept_in_snapshots(locks: Locks) -
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Ends of sessions, and delay.
+# Ended sessions and the lock-delay.
 
 ENDS: dict[str, Callable[[Locks], Any]] = {
     "closed": lambda locks: locks.apply(commands.close_session(*locks.sender(A))),
@@ -590,9 +590,7 @@ ENDS: dict[str, Callable[[Locks], Any]] = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_with_a_session_all_its_requests_end_in_that_entry_and_its_locks_are_served_by_name(
-    locks: Locks, how: str
-) -> None:
+def test_ending_a_session_removes_its_requests_and_serves_its_locks_in_name_order(locks: Locks, how: str) -> None:
     held = {name: locks.hold(A, name) for name in ("c", "a")}
     shared = locks.hold(B, "b", shared=True)
     in_the_way = locks.wait(A, "b")
@@ -675,12 +673,12 @@ def test_only_the_lost_slot_of_a_semaphore_is_closed(locks: Locks) -> None:
     assert held.slot == 0
 
 
-def test_a_delay_that_has_passed_is_no_delay_even_before_the_tick(locks: Locks) -> None:
+def test_an_elapsed_delay_does_not_block_even_before_the_tick(locks: Locks) -> None:
     locks.hold(A, delay=50)
     locks.expire(A)
     locks.now = 1050
     assert locks.ask(B, wait=False)[1] == (replies.GRANTED, locks.token(), 0)
-    # The tick that is still wanted finds nothing to do for others.
+    # The tick is still due, but grants nothing.
     assert locks.machine.next_due() == 1050
     waiting = locks.wait(C)
     locks.tick(1050)
@@ -698,7 +696,7 @@ def test_a_request_after_the_lock_delay_queues_behind_the_waiters(locks: Locks) 
     assert locks.waiting() == [(C, second)]
 
 
-def test_the_longest_delay_at_the_end_of_time(locks: Locks) -> None:
+def test_the_longest_delay_does_not_overflow_the_clock(locks: Locks) -> None:
     locks.hold(A, delay=commands.LOCK_DELAY_MAX)
     locks.expire(A, TIME_MAX - 5)
     waiting = locks.wait(B)
@@ -720,7 +718,7 @@ def test_the_next_due_is_the_earliest_of_keys_and_locks(locks: Locks) -> None:
     assert locks.machine.locks.names() == []
 
 
-def test_a_tick_serves_only_so_many_locks_and_asks_for_another(locks: Locks) -> None:
+def test_a_tick_serves_a_limited_number_of_locks_and_another_is_due(locks: Locks) -> None:
     for number in range(TICK_LOCKS_MAX + 1):
         locks.hold(A, f"{number:05d}", delay=50)
     locks.expire(A)
@@ -746,13 +744,13 @@ def test_a_lost_owner_reclaims_its_lock_before_all_waiters_with_a_greater_token(
     assert reply[1] > old
     assert locks.machine.locks.delayed("l") == {}
     assert locks.machine.next_due() is None
-    # It has taken the loss upon itself: when it releases, the next comes without delay.
+    # Reclaiming ended the lock-delay, so a release hands the lock over immediately.
     locks.release(70, request)
     assert locks.held_by() == [(B, waiting)]
 
 
 @pytest.mark.parametrize("why", ["not asked", "another owner", "held", "passed", "permits"])
-def test_who_may_not_reclaim_waits_like_anybody(why: str) -> None:
+def test_a_request_that_may_not_reclaim_is_treated_normally(why: str) -> None:
     locks = Locks()
     locks.hold(A, delay=50, permits=2 if why == "permits" else 1, shared=why == "held")
     locks.expire(A)
@@ -789,14 +787,14 @@ def test_a_shared_reclaim_admits_shared_waiters(locks: Locks) -> None:
     assert locks.waiting() == [(C, writer)]
 
 
-def test_reclaiming_what_was_not_lost_is_asking(locks: Locks) -> None:
+def test_reclaiming_a_lock_that_was_not_lost_is_a_normal_request(locks: Locks) -> None:
     assert locks.ask(A, reclaim=True)[1] == (replies.GRANTED, locks.token(), 0)
     assert locks.ask(A, reclaim=True)[1] == (replies.WAITING,)
     assert locks.ask(B, wait=False, reclaim=True)[1] == (replies.DENIED, "owner 7")
 
 
 def test_a_lock_that_several_owners_lost_cannot_be_reclaimed(locks: Locks) -> None:
-    """The delay is the longest of theirs: it would be another's that is skipped."""
+    """The lock-delay is the longest of theirs, so a reclaim could skip another owner's delay."""
     locks.hold(A, shared=True, delay=60)
     locks.hold(B, shared=True, delay=1)
     locks.expire(A)
@@ -809,7 +807,7 @@ def test_a_lock_that_several_owners_lost_cannot_be_reclaimed(locks: Locks) -> No
     assert twin.state_hash == locks.machine.state_hash
 
 
-def test_reclaiming_is_under_the_limit_of_requests_but_not_under_that_of_the_queue() -> None:
+def test_the_request_limit_applies_to_a_reclaim_but_the_queue_limit_does_not() -> None:
     locks = Locks(Limits(waiters=0, lock_requests=1))
     locks.hold(A, delay=50)
     locks.expire(A)
@@ -821,8 +819,8 @@ def test_reclaiming_is_under_the_limit_of_requests_but_not_under_that_of_the_que
     assert locks.ask(70, reclaim=True)[1][0] == replies.GRANTED
 
 
-def test_pitfall_55_a_waiter_whose_session_ended_is_passed_over_and_the_token_is_of_the_grant() -> None:
-    """etcd did not look at the lease again after the wait (Jepsen, etcd 3.4.3)."""
+def test_pitfall_55_a_waiter_whose_session_ended_is_skipped_and_the_token_is_from_the_grant() -> None:
+    """etcd did not check the lease again after the wait (Jepsen, etcd 3.4.3)."""
     locks = Locks()
     first = locks.hold(A)
     locks.wait(B)
@@ -833,11 +831,11 @@ def test_pitfall_55_a_waiter_whose_session_ended_is_passed_over_and_the_token_is
     assert locks.held_by() == [(C, third)]
     hold = locks.machine.locks.hold(C, third)
     assert hold is not None
-    assert hold.token == locks.token(), "not the index at which it was granted"
+    assert hold.token == locks.token(), "the token is not from the entry that granted the lock"
 
 
 def test_a_successor_may_be_named_as_users_see_it() -> None:
-    """Clients of one name are told apart by what follows a "~", which no user sees."""
+    """Clients with the same name differ in a suffix after "~", which users do not see."""
     locks = Locks()
     locks.open(21, "worker~0badcafe")
     first = locks.hold(A)

@@ -27,11 +27,11 @@ STEPS = 300
 NAMES = {"a": 1, "b": 1, "é/s": 2, "t": 3}
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Random histories, of members that are careless: duplicates, stale releases, cancels that come too early or late.
+# Random histories with duplicates, stale releases, and cancels that arrive too early or too late.
 
 
 class Careless:
-    """Makes commands out of what it remembers of the ones before, and of what the machine holds now and then."""
+    """Generates commands from earlier commands and from holds that it has seen, which may be outdated."""
 
     def __init__(self, rng: random.Random, machine: Machine, successors: bool) -> None:
         self.rng = rng
@@ -100,7 +100,7 @@ class Careless:
         rng = self.rng
         if rng.random() < 0.2 or not self.requests:
             session = rng.choice(self.sessions)
-            # Of what is still to come.
+            # Cancel a request that has not been made yet.
             return commands.cancel(*self.sender(session), rng.choice(list(NAMES)), self.sequences[session] + 1)
         session, request, name = rng.choice(self.requests)
         return commands.cancel(*self.sender(session), name, request)
@@ -150,15 +150,15 @@ def table_of(machine: Machine) -> Snapshot:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What must be true.
+# The invariants.
 
 
 def check_state(machine: Machine, successors: bool) -> None:
-    """What must be true at any moment."""
+    """Check the invariants that must hold after every entry."""
     table = table_of(machine)
     requests: dict[int, dict[int, str]] = {session: {} for session in machine.sessions}
     for name, (permits, delays, holders, queue) in table.items():
-        assert holders or queue or delays, f"{name!r} is kept for nobody"
+        assert holders or queue or delays, f"the unused lock {name!r} was not removed"
         check_slots(name, permits, holders)
         for item in (*holders, *queue):
             assert item.session in requests, f"{item} outlived its session"
@@ -191,12 +191,12 @@ def check_slots(name: str, permits: int, holders: list[HoldRecord]) -> None:
         assert {(hold.slot, hold.token) for hold in holders} == {(0, holders[0].token)}
     else:
         slots = [hold.slot for hold in holders]
-        assert len(set(slots)) == len(slots), f"two have one slot of {name!r}: {holders}"
+        assert len(set(slots)) == len(slots), f"two holders share a slot of {name!r}: {holders}"
         assert all(0 <= slot < permits for slot in slots)
 
 
 def grantable(head: Any, permits: int, delays: Any, holders: list[HoldRecord], now: int) -> bool:
-    """The same question as the table's own, asked slot by slot."""
+    """Return whether `head` can be granted. Checks each slot, independently of the table's own logic."""
     for slot in range(permits):
         there = [hold for hold in holders if hold.slot == slot]
         if there and not (head.shared and all(hold.shared for hold in there)):
@@ -208,7 +208,7 @@ def grantable(head: Any, permits: int, delays: Any, holders: list[HoldRecord], n
 
 
 class Observer:
-    """Follows one machine by its events, and holds what was granted against what was before."""
+    """Follows a machine's lock events, and checks each grant against the previous state."""
 
     def __init__(self) -> None:
         self.holds: set[tuple[str, int, int]] = set()
@@ -234,10 +234,10 @@ class Observer:
             self.ever.add((session, request))
             self.holds.add((name, session, request))
         held = {(name, hold.session, hold.request) for name, parts in table_of(machine).items() for hold in parts[2]}
-        assert self.holds == held, "the events tell another scenario than the table"
+        assert self.holds == held, "the events do not match the table"
 
     def check_token(self, machine: Machine, hold: HoldRecord) -> None:
-        """Greater than every earlier one of that slot, but for those who share."""
+        """Check that the token exceeds all earlier ones of its slot, unless the hold joins other shared holders."""
         joined = [other for other in machine.locks.holders(hold.name) if other is not hold]
         slot = (hold.name, hold.slot)
         if hold.shared and joined:
@@ -248,7 +248,7 @@ class Observer:
         self.newest[slot] = hold.token
 
     def check_delay(self, machine: Machine, before: Snapshot, hold: HoldRecord) -> None:
-        """Nobody is granted a slot under delay, but who reclaims it, and those who then share it."""
+        """Check that a slot under a lock-delay goes only to the owner that reclaims it, or to those that share it."""
         if hold.name not in before:
             return
         _, delays, _, queue = before[hold.name]
@@ -297,7 +297,7 @@ def run(seed: int, steps: int = STEPS) -> Iterator[tuple[Machine, bytes, Any]]:
 
 
 def test_the_rules_hold_after_every_step_with_and_without_a_snapshot() -> None:
-    """And the histories reach every answer and event: a random test that never gets anywhere proves nothing."""
+    """The random histories must also reach every reply and situation, or they would prove little."""
     seen: set[Any] = set()
     longest = 0
     for seed in seeds(12):
@@ -320,7 +320,7 @@ def test_the_rules_hold_after_every_step_with_and_without_a_snapshot() -> None:
 
 
 def _pump_but_not_for(name: str) -> Callable[..., None]:
-    """A pump that is forgotten when the function of that name in the table or the commands calls it."""
+    """Return a mutant of `pump` that does not serve waiters when it is called by the function `name`."""
     original = LockTable.pump
 
     def pump(self: LockTable, lock: LockRecord, index: int, now: int) -> None:
@@ -383,7 +383,7 @@ def test_each_mutant_of_the_lock_table_is_caught(mutant: str, monkeypatch: pytes
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What only this table can be asked.
+# Queries, the digest, and the cost of serving.
 
 
 def test_names_are_sorted_and_chosen_by_prefix() -> None:
@@ -401,7 +401,7 @@ def test_an_unused_lock_is_empty() -> None:
     assert (table.hold(1, 1), table.waiting(1, 1), table.next_due(), table.names()) == (None, None, None, [])
 
 
-def test_what_is_returned_is_the_callers_own() -> None:
+def test_returned_collections_are_copies() -> None:
     locks = Locks()
     locks.hold(A, delay=5, permits=2)
     locks.hold(A, permits=2)
@@ -534,10 +534,10 @@ def test_a_request_that_is_being_granted_is_never_missed_by_another_thread() -> 
 
     assert at_every_line(lambda: locks.release(A, holder), look) > 10
     assert (seen[0], seen[-1]) == ("waits", "holds")
-    assert seen == sorted(seen, reverse=True), "it went back to waiting"
+    assert seen == sorted(seen, reverse=True), "the request went back to waiting"
 
 
-def test_a_request_is_never_missed_while_a_snapshot_takes_the_place_of_the_table() -> None:
+def test_a_request_is_never_missed_while_a_snapshot_is_restored() -> None:
     behind, ahead = Locks(), Locks()
     for locks in (behind, ahead):
         locks.hold(A)

@@ -87,7 +87,7 @@ def test_a_commit_is_remembered_for_the_retention_after_its_acknowledgement():
     assert [driver.state(session, number) for number in (1, 2, 3)] == ["in doubt", "in doubt", "no longer known"]
 
 
-def test_the_commit_of_one_group_says_nothing_about_another():
+def test_the_commit_of_one_group_does_not_count_for_another():
     kept = CommitHistory()
     kept.add(id_of(2, 1), 1, bool)
     assert (kept.has_committed(id_of(2, 1)), kept.has_committed("00000000000000cd-2-1")) == (True, False)

@@ -1,4 +1,4 @@
-"""The machine against the reference, over random histories; and against itself, by other routes to the same state."""
+"""Compares the machine with the reference on random histories, and with itself after a snapshot and restore."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.one_python
 
 
 @pytest.mark.parametrize("newest", [False, True])
-def test_every_reply_and_every_state_is_the_references(newest: bool) -> None:
+def test_every_reply_and_state_matches_the_reference(newest: bool) -> None:
     for seed in seeds(12):
         print("seed", seed)
         limits = SMALL if seed % 2 else WIDE
@@ -28,7 +28,7 @@ def test_every_reply_and_every_state_is_the_references(newest: bool) -> None:
         compare_entries(entries, newest_machine(limits) if newest else Machine(limits))
 
 
-def test_a_snapshot_anywhere_and_the_rest_is_the_same_as_everything() -> None:
+def test_restoring_a_snapshot_and_applying_the_rest_equals_applying_everything() -> None:
     for seed in seeds(4):
         cut_anywhere(seed)
 
@@ -42,7 +42,7 @@ def cut_anywhere(seed: int) -> None:
         whole.apply(entry.index, entry.term, entry.time, entry.payload)
     final = b"".join(whole.capture().chunks())
     for number, cut in enumerate(cuts):
-        # Encoded only now: what was applied since must not show.
+        # The capture is encoded only now, and must not include the entries applied since.
         restored = Machine(SMALL)
         restored.restore(cut.chunks())
         assert (restored.applied_index, restored.state_hash) == (cut.index, cut.state_hash)
@@ -82,8 +82,8 @@ def test_pitfall_52_a_difference_anywhere_shows_in_the_state_hash() -> None:
     assert len(hashes) == 10
 
 
-def test_the_histories_reach_every_reply_and_end() -> None:
-    """A random test that never gets anywhere proves nothing."""
+def test_the_histories_reach_every_reply_and_event() -> None:
+    """Random histories that miss the interesting cases would prove little."""
     seen: set[Any] = set()
     for seed in seeds(12):
         limits = SMALL if seed % 2 else WIDE
@@ -103,7 +103,7 @@ def test_the_histories_reach_every_reply_and_end() -> None:
 
 
 def rarities(logical: Any, outcome: Any, granted: set[str], delayed: set[str], machine: Machine) -> set[str]:
-    """What happened to locks just now; `granted` and `delayed`: which locks were so before."""
+    """Return the rare lock events of this entry. `granted` and `delayed` name the locks in those states before it."""
     found = set()
     name = logical[0] if logical else ""
     reply: tuple[Any, ...] = outcome[2] if outcome else (None,)

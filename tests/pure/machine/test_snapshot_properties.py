@@ -20,13 +20,13 @@ from pure.machine.replay import Entries, account
 def test_a_snapshot_anywhere_in_any_history_changes_nothing(entries: Entries, data: st.DataObject) -> None:
     cut_after = data.draw(st.integers(0, len(entries) - 1), label="snapshot after")
     found = account(entries, cut_after)
-    assert found["state hash after a snapshot"] == found["state hash"], "another state"
-    assert found["snapshot after a snapshot"] == found["snapshot"], "another snapshot"
+    assert found["state hash after a snapshot"] == found["state hash"], "the states differ"
+    assert found["snapshot after a snapshot"] == found["snapshot"], "the snapshots differ"
 
 
 @settings.get_profile("properties")
 @given(before=histories(), hostile=shaped | st.binary(max_size=60))
-def test_what_is_no_command_changes_nothing_but_the_index(before: Entries, hostile: bytes) -> None:
+def test_an_invalid_command_changes_only_the_index(before: Entries, hostile: bytes) -> None:
     machine, twin = newest_machine(), newest_machine()
     for entry in before:
         machine.apply(*entry)
@@ -38,9 +38,9 @@ def test_what_is_no_command_changes_nothing_but_the_index(before: Entries, hosti
         machine.apply(index, term, time, hostile)
         twin.skip(index, time)
         assert machine.state_hash == twin.state_hash, "a refused command left something behind"
-        assert machine.take_changes() == twin.take_changes(), "a refused command was told to watches"
+        assert machine.take_changes() == twin.take_changes(), "a refused command produced a watch event"
     else:
-        # A command after all: it must at least be the same twice.
+        # The bytes happen to be a valid command, so check that it is deterministic.
         outcomes = [one.apply(index, term, time, hostile) for one in (machine, twin)]
         assert outcomes[0] == outcomes[1], "the same command, two replies"
         assert machine.state_hash == twin.state_hash, "the same command, two states"

@@ -80,7 +80,7 @@ def group() -> Group:
 # Pitfalls.
 
 
-def test_pitfall_44_the_applied_index_moves_with_the_state_and_no_entry_is_taken_twice_or_left_out(
+def test_pitfall_44_the_applied_index_moves_with_the_state_and_no_entry_is_repeated_or_skipped(
     group: Group,
 ) -> None:
     payload = commands.put(A, 1, 0, "k", b"v")
@@ -107,7 +107,7 @@ def test_pitfall_51_duplicate_is_answered_from_the_cache(group: Group) -> None:
     assert (record.value, record.revision, record.version) == (b"second", 4, 2)
 
 
-def test_pitfall_51_a_duplicate_of_a_refused_write_is_refused_again_though_it_would_do_now(group: Group) -> None:
+def test_pitfall_51_a_duplicate_of_a_refused_write_is_refused_although_it_would_now_succeed(group: Group) -> None:
     group.put(B, "k", b"in the way")
     payload = commands.put(A, 1, 0, "k", b"mine", expected=ABSENT)
     refused = group.apply(payload)
@@ -117,7 +117,7 @@ def test_pitfall_51_a_duplicate_of_a_refused_write_is_refused_again_though_it_wo
     assert group.keys() == []
 
 
-def test_pitfall_51_a_duplicate_whose_reply_was_taken_does_nothing(group: Group) -> None:
+def test_pitfall_51_a_duplicate_whose_reply_was_acknowledged_has_no_effect(group: Group) -> None:
     late = commands.put(A, 1, 0, "k", b"late")
     group.apply(late)
     group.apply(commands.delete(A, 2, 1, "k"))
@@ -128,14 +128,14 @@ def test_pitfall_51_a_duplicate_whose_reply_was_taken_does_nothing(group: Group)
 def test_pitfall_51_sequences_may_come_in_any_order_within_the_window(group: Group) -> None:
     for sequence in (WINDOW, 3, 1, 2):
         assert group.reply(commands.put(A, sequence, 0, f"k{sequence}", b"")) == (replies.OK, group.index, 1)
-    # One that says the first three were taken: their replies are forgotten, and nothing else.
+    # This command acknowledges the first three replies, so only those are dropped.
     group.apply(commands.put(A, WINDOW + 3, 3, "k", b""))
     assert group.machine.remembered_reply(A, 3) is None
     assert group.machine.remembered_reply(A, WINDOW) == (replies.OK, 3, 1)
     assert group.reply(commands.put(A, 2, 0, "k2", b"")) == (replies.STALE,)
 
 
-def test_pitfall_51_the_replies_of_a_session_are_bounded_and_a_leap_of_the_low_water_is_cheap(group: Group) -> None:
+def test_pitfall_51_stored_replies_are_bounded_and_a_jump_of_the_low_water_mark_is_cheap(group: Group) -> None:
     for sequence in range(1, WINDOW + 1):
         group.apply(commands.delete(A, sequence, 0, "k"))
     session = group.machine.sessions[A]
@@ -167,7 +167,7 @@ def test_the_memory_of_ended_sessions_is_bounded(group: Group) -> None:
         group.apply(commands.open_session(100 + number, "x", 1, 10, group.machine.session_of("x")))
     assert len(group.machine.sessions) == 3
     group.apply(commands.expire_session(100 + ENDED_MAX + 1, TERM))
-    # The two oldest are forgotten: only now could they come back.
+    # The two oldest ended sessions were forgotten, so only their ids can be opened again.
     assert group.reply(commands.open_session(102, "y", 1, 10)) == (replies.SESSION_ENDED,)
     assert group.reply(commands.open_session(101, "y", 1, 10))[0] == replies.OK
     restored = Machine()
@@ -175,7 +175,7 @@ def test_the_memory_of_ended_sessions_is_bounded(group: Group) -> None:
     assert restored.state_hash == group.machine.state_hash
 
 
-def test_pitfall_54_what_has_no_session_certainly_has_no_effect(group: Group) -> None:
+def test_pitfall_54_a_write_without_a_session_has_no_effect(group: Group) -> None:
     before = group.machine.store.digest()
     for payload in (
         commands.put(5, 1, 0, "k", b""),
@@ -190,7 +190,7 @@ def test_pitfall_54_what_has_no_session_certainly_has_no_effect(group: Group) ->
 # Sessions.
 
 
-def test_opening_twice_is_opening_once(group: Group) -> None:
+def test_opening_a_session_is_idempotent(group: Group) -> None:
     assert group.open(A) == (replies.OK, 1, 0)
     assert group.open(A, instance=2) == (replies.SESSION_ID_IN_USE,)
     assert group.open(A, owner="another") == (replies.SESSION_ID_IN_USE,)
@@ -198,7 +198,7 @@ def test_opening_twice_is_opening_once(group: Group) -> None:
 
 
 def test_a_late_open_of_a_dead_process_ends_nothing(group: Group) -> None:
-    """It names the session that it found; the next process of its owner has opened another since."""
+    """The late command replaces the session that it saw, but the owner's next process has opened another since."""
     late = commands.open_session(70, f"owner {A}", 6, 10, replaces=A, gone=True)
     assert group.open(71, owner=f"owner {A}") == (replies.OK, group.index, 0)
     assert group.reply(late) == (replies.OWNER_IN_USE, 71)
@@ -234,7 +234,9 @@ def test_an_old_leader_expires_no_session(group: Group) -> None:
 @pytest.mark.parametrize(
     "end", [lambda group: commands.close_session(*group.sender(A)), lambda group: commands.expire_session(A, TERM)]
 )
-def test_what_a_session_holds_ends_with_it_at_one_revision(group: Group, end: Callable[[Group], bytes]) -> None:
+def test_ephemeral_keys_are_deleted_with_their_session_at_one_revision(
+    group: Group, end: Callable[[Group], bytes]
+) -> None:
     for key in ("c", "a", "b"):
         group.put(A, key, ephemeral=True)
     group.put(A, "kept")
@@ -302,14 +304,14 @@ def test_a_transaction_happens_whole_at_one_revision_or_not_at_all(group: Group)
     group.seen()
     assert group.transaction(A, [compare("a", 3), compare("b", ABSENT)], operations) == (replies.OK, 5, 2)
     assert group.seen() == [("put", "b", 5), ("delete", "a", 5)]
-    # Nothing left to do: done, and nobody is told.
+    # A transaction that changes nothing succeeds without a watch event.
     assert group.transaction(A, [compare("b", 5)], [commands.delete_operation("a")]) == (replies.OK, 6, 0)
     assert group.transaction(A, [], []) == (replies.OK, 7, 0)
     assert group.seen() == []
     assert group.machine.store.revision == 5
 
 
-def test_whose_an_ephemeral_key_is(group: Group) -> None:
+def test_only_its_owner_may_overwrite_an_ephemeral_key(group: Group) -> None:
     def owner() -> int:
         record = group.machine.store.get("k")
         assert record is not None
@@ -323,7 +325,7 @@ def test_whose_an_ephemeral_key_is(group: Group) -> None:
     both = [commands.put_operation("j", b""), commands.put_operation("k", b"")]
     assert group.transaction(A, [], both) == (replies.OWNED_BY_OTHER, "k", B)
     assert group.keys() == ["k"]
-    # A plain put by its owner keeps it; a delete, anybody's, ends it.
+    # A plain put by the owner keeps the key ephemeral. Any session may delete the key.
     assert group.put(B, "k", b"still B's")[0] == replies.OK
     assert owner() == B
     assert group.delete(A, "k") == (replies.OK, group.index, 1)
@@ -332,7 +334,7 @@ def test_whose_an_ephemeral_key_is(group: Group) -> None:
     assert owner() == A
 
 
-def test_a_conflict_holds_only_so_many_bytes_of_values(group: Group) -> None:
+def test_the_values_stored_in_conflict_replies_are_bounded(group: Group) -> None:
     group.apply(commands.set_limits(Limits(value_bytes=1 << 20), 0))
     half = bytes(REPLY_VALUE_BYTES_MAX // 2)
     group.put(B, "k", half)
@@ -344,7 +346,7 @@ def test_a_conflict_holds_only_so_many_bytes_of_values(group: Group) -> None:
 
     assert refused(1, 0) == refused(2, 0) == half
     assert refused(3, 0) is None
-    # The same again for the duplicate, and a value again when there is room.
+    # The duplicate gets the same reply. A new conflict includes the value once there is room again.
     assert refused(3, 2) is None
     assert refused(4, 2) == half
     assert group.machine.sessions[A].reply_value_bytes == len(half)
@@ -370,14 +372,14 @@ def test_cluster_time_never_falls_and_never_overflows(group: Group) -> None:
     assert record.expires_at == TIME_MAX
 
 
-def test_a_key_with_a_ttl_goes_with_the_first_tick_after_it_and_not_before(group: Group) -> None:
+def test_a_key_expires_at_the_first_tick_after_its_ttl(group: Group) -> None:
     group.apply(commands.tick(), time=1000)
     group.put(A, "k", ttl=10)
     group.put(A, "later", ttl=20)
     assert group.machine.next_due() == 1010
     group.apply(commands.tick(), time=1009)
     assert group.keys() == ["k", "later"]
-    # Only a tick acts: until there is one, the key is there and may be renewed.
+    # Only a tick expires keys. Until then, the key exists and can be renewed.
     group.put(B, "other")
     group.now = 1015
     group.put(B, "other")
@@ -408,7 +410,7 @@ def test_a_put_without_a_ttl_ends_the_old_one_and_a_new_ttl_replaces_it(group: G
     assert group.keys() == ["k", "renewed"]
 
 
-def test_a_tick_removes_only_so_many_and_asks_for_another() -> None:
+def test_a_tick_removes_a_limited_number_of_keys_and_another_is_due() -> None:
     group = Group()
     group.open(A)
     for number in range(TICK_KEYS_MAX + 1):
@@ -446,7 +448,7 @@ def test_the_state_may_be_exactly_as_large_as_its_limit() -> None:
     assert group.machine.store.state_bytes == group.machine.limits.state_bytes
 
 
-def test_over_quota_only_what_frees_passes(group: Group) -> None:
+def test_over_quota_only_commands_that_free_space_are_accepted(group: Group) -> None:
     group.put(A, "k", b"12345")
     group.put(B, "mine", b"", ephemeral=True)
     group.put(A, "old", b"", ttl=1)

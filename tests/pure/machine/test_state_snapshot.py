@@ -30,7 +30,7 @@ pytestmark = pytest.mark.one_python
 
 
 def machine_with_a_past(seed: int = 3) -> Machine:
-    """A random past, up to a moment with something in every table."""
+    """Return a machine after a random history that leaves rows in every table."""
     machine = Machine(WIDE)
     for entry in Historian(random.Random(seed)).entries(1000):
         machine.apply(entry.index, entry.term, entry.time, entry.payload)
@@ -40,7 +40,7 @@ def machine_with_a_past(seed: int = 3) -> Machine:
             machine.take_changes()
             machine.take_session_events()
             return machine
-    raise AssertionError("this seed never gets there")
+    raise AssertionError("this seed's history does not fill every table")
 
 
 def data_of(cut: StateCapture) -> bytes:
@@ -57,7 +57,10 @@ def open_session(machine: Machine) -> None:
 
 
 def machine_with_locks() -> Machine:
-    """Two locks: one held by two who share, under a delay, with a queue; and a semaphore with one slot under delay."""
+    """Return a machine with a lock and a semaphore.
+
+    The lock has two shared holders, a lock-delay and a queue. One slot of the semaphore is under a lock-delay.
+    """
     machine = Machine()
 
     def apply(payload: bytes) -> None:
@@ -112,7 +115,7 @@ def test_locks_come_back_with_holders_waiters_delays_and_epoch() -> None:
     assert data_of(restored.capture()) == data_of(machine.capture())
 
 
-def test_what_comes_after_a_snapshot_of_locks_is_the_same_with_and_without_it() -> None:
+def test_a_restored_lock_table_behaves_like_the_original() -> None:
     machine = machine_with_locks()
     restored = Machine()
     restored.restore(machine.capture().chunks())
@@ -157,14 +160,14 @@ def test_a_restore_reports_the_difference_in_locks_as_events() -> None:
         machine.apply(machine.applied_index + 1, 1, 100, payload)
     locks = behind.locks
     behind.restore(machine.capture().chunks())
-    assert behind.locks is locks, "who reads the locks would read old ones for ever"
+    assert behind.locks is locks, "readers would keep a reference to the old table"
     told = [(event.kind, event.name, event.session, event.request) for event in behind.take_lock_events()]
     assert told == [("gone", "l", 8, 2), ("gone", "s", 8, 3), ("granted", "n", 8, 7), ("changed", "l", 8, 1)]
     assert behind.take_lock_events() == []
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000, 1 << 20])
-def test_the_bytes_may_come_cut_anywhere(size: int) -> None:
+def test_a_snapshot_may_be_split_at_any_byte(size: int) -> None:
     machine = machine_with_a_past()
     data = data_of(machine.capture())
     restored = Machine()
@@ -173,7 +176,7 @@ def test_the_bytes_may_come_cut_anywhere(size: int) -> None:
     assert data_of(restored.capture()) == data
 
 
-def test_a_large_state_comes_in_many_chunks_none_much_too_long() -> None:
+def test_a_large_state_is_encoded_in_chunks_of_bounded_size() -> None:
     machine = Machine(WIDE)
     open_session(machine)
     for number in range(1, 400):
@@ -305,7 +308,7 @@ def test_every_field_is_checked(small: list[Any], row: int, field: int, value: A
         read_state([framed(*small)])
 
 
-#: Rows of the snapshot of `machine_with_locks`, found by what they are.
+#: The positions of the rows in the snapshot of `machine_with_locks`.
 L, S = "l", "s"
 LOCK_L, LOCK_S, DELAY_L, DELAY_S, HOLD_8, HOLD_7, HOLD_S, WAIT_7, WAIT_8 = range(-9, 0)
 DAMAGE: list[tuple[int, int, Any]] = [
@@ -395,7 +398,7 @@ def test_every_field_of_a_lock_is_checked_before_the_hash(row: int, field: int, 
     rows[row][field] = value
     with pytest.raises(DamagedState) as caught:
         read_state([framed(*rows)])
-    assert "hash" not in str(caught.value), "only the hash noticed"
+    assert "hash" not in str(caught.value), "only the hash check detected the damage"
 
 
 def test_unordered_or_unused_locks_and_delays_are_rejected() -> None:
@@ -407,7 +410,7 @@ def test_unordered_or_unused_locks_and_delays_are_rejected() -> None:
         wrong[one], wrong[other] = wrong[other], wrong[one]
         with pytest.raises(DamagedState, match="invalid"):
             read_state([framed(*wrong)])
-    # Who waits in another order is no damage by itself, but not what was hashed.
+    # Swapped waiters are valid rows, so only the hash detects them.
     wrong = list(rows)
     wrong[WAIT_7], wrong[WAIT_8] = wrong[WAIT_8], wrong[WAIT_7]
     with pytest.raises(DamagedState, match="the contents hash to"):
@@ -449,18 +452,18 @@ def test_rows_too_many_too_few_or_of_the_wrong_shape(small: list[Any]) -> None:
         (MAGIC + bytes([FORMAT_VERSION]), "invalid header"),
     ],
 )
-def test_the_text_says_what_is_wrong(data: bytes, text: str) -> None:
+def test_the_error_names_the_damage(data: bytes, text: str) -> None:
     with pytest.raises(DamagedState, match=text):
         read_state([data])
 
 
-def test_a_hash_that_does_not_fit_is_refused(small: list[Any]) -> None:
+def test_a_wrong_hash_is_refused(small: list[Any]) -> None:
     small[3][1] = b"w"
     with pytest.raises(DamagedState, match="the contents hash to 0x"):
         read_state([framed(*small)])
 
 
-def test_a_cut_does_not_change_with_the_machine() -> None:
+def test_a_capture_does_not_change_with_the_machine() -> None:
     machine = machine_with_a_past()
     cut = machine.capture()
     data = data_of(machine.capture())
@@ -476,7 +479,7 @@ def test_a_cut_does_not_change_with_the_machine() -> None:
     assert data_of(cut) == data
 
 
-def test_encoding_and_reading_a_large_state_let_others_go_on() -> None:
+def test_encoding_and_reading_a_large_state_yield_the_gil() -> None:
     machine = Machine()
     open_session(machine)
     for number in range(10 * STRIDE):
@@ -493,7 +496,7 @@ def test_encoding_and_reading_a_large_state_let_others_go_on() -> None:
 
 @pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 20))])
 def test_snapshots_at_one_index_have_equal_bytes_regardless_of_earlier_restores(seed: int) -> None:
-    """One applies everything; others are restored on the way, some of them again and again, from each other."""
+    """One member applies every entry. The others are repeatedly restored from each other's snapshots."""
     rng = random.Random(seed)
     members = [Machine(WIDE) for _ in range(4)]
     for entry in Historian(random.Random(seed)).entries(400):
@@ -549,7 +552,7 @@ def test_watches_receive_the_difference_and_never_go_back() -> None:
     assert all(change.revision > last_seen for change in changes)
     assert behind.store.revision == 12
     assert behind.take_session_events() == [(7, ENDED), (8, OPENED)]
-    # What a watch had seen before is no longer known to be complete; from here on everything is.
+    # The history before the restore is incomplete, so a watch can resume only from the snapshot's revision.
     assert behind.changes_since(last_seen) is None
     assert behind.changes_since(12) == []
     # Changes not yet taken come before the difference.

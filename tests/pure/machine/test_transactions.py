@@ -70,7 +70,7 @@ def test_damage_to_any_field_is_found():
                 read_state([head, len(body).to_bytes(4, "little"), body])
 
 
-def test_numbers_are_closed_alike_in_any_order():
+def test_the_order_of_closing_transaction_numbers_does_not_matter():
     for order in permutations([(3, (1, 2)), (3, (2,)), (6, (2, 4, 5)), (6, (2, 5))]):
         table = TransactionTable()
         for said in order:
@@ -78,7 +78,7 @@ def test_numbers_are_closed_alike_in_any_order():
         assert [number for number in range(1, 8) if not table.has_closed(1, number)] == [2, 5, 7]
 
 
-def test_rights():
+def test_two_phase_commit_needs_every_permission_involved():
     needed = ["write=k", "read=e", "lock=job", "lock=coord/transactions/"]
     assert not any(
         rights.denies(payload) for rights in (DEFAULT_PERMISSIONS, parse_permissions(needed)) for payload in COMMANDS

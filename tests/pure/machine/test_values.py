@@ -54,11 +54,11 @@ def same(a: Any, b: Any) -> bool:
 
 
 @given(VALUES)
-def test_what_goes_in_comes_out(value: Value) -> None:
+def test_a_value_round_trips(value: Value) -> None:
     assert same(decode_value(encode_value(value)), value)
 
 
-def test_what_comes_out_is_the_callers_own() -> None:
+def test_each_decoded_value_is_a_new_copy() -> None:
     data = encode_value({"a": [1]})
     first, second = decode_value(data), decode_value(data)
     assert first is not second
@@ -95,7 +95,7 @@ def test_what_comes_out_is_the_callers_own() -> None:
         (1j, 'config["a"]: complex cannot be stored'),
     ],
 )
-def test_what_cannot_be_stored_is_named_by_its_path(value: Any, text: str) -> None:
+def test_an_unstorable_value_is_reported_with_its_path(value: Any, text: str) -> None:
     with pytest.raises(UnstorableValue) as caught:
         encode_value(value, 'config["a"]')
     assert str(caught.value).startswith(text)
@@ -136,7 +136,7 @@ def test_nesting_is_bounded_and_a_value_inside_itself_is_refused() -> None:
         b"\xc7\x0c\xff" + b"\xff" * 12,
     ],
 )
-def test_bytes_that_are_no_value_are_refused(data: bytes) -> None:
+def test_invalid_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(UnstorableValue):
         decode_value(data)
 

@@ -1,4 +1,4 @@
-"""Listing keys page by page, as clients do, while the map changes: everything as it was at one revision."""
+"""A client that lists keys page by page sees a single revision, even while the map changes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def change(machine: Machine, rng: random.Random, count: int) -> None:
         machine.apply(index, 1, 1, made if rng.random() < 0.6 else commands.delete(7, index, index - 1, key))
 
 
-def test_pages_are_of_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_pages_come_from_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queries, "ROWS_MAX", 7)
     for seed in seeds(60):
         rng, machine = random.Random(seed), Machine()
@@ -39,7 +39,7 @@ def test_pages_are_of_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
             assert page is not None
             rows, left = page
             found += rows
-            # Some of those that are left may be keys that came later.
+            # The count of remaining keys may include keys that were created later.
             assert len(rows) == 7 or not left
             assert left >= len(expected) - len(found)
             change(machine, rng, rng.choice([0, 1, 1, 30]))

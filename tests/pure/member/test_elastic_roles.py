@@ -46,7 +46,7 @@ def apply(members, step):
 
 
 def settle(group, target=3, spares=0):
-    """Run the policy until it rests, and admit `spares` hosts when there is room. Returns the steps and the members."""
+    """Run the policy until it has no more steps, and admit `spares` hosts as room allows. Return steps and members."""
     members, leader, steps = parse(group), "a", []
     for _ in range(30):
         if spares and len(members) < target + EXTRA_MEMBERS:
@@ -62,7 +62,7 @@ def settle(group, target=3, spares=0):
             leader = step.name
         else:
             members = apply(members, step)
-    raise AssertionError(f"the policy does not rest: {steps}")
+    raise AssertionError(f"the policy does not converge: {steps}")
 
 
 # The situations of go-dqlite's tests of these names. Its stand-by is our learner, and its spare is not a member here.

@@ -196,7 +196,7 @@ def test_a_clock_that_is_ahead_hides_no_later_run(release):
     assert (job_summaries(member, 0)[0].state, member.history()) == ("done", (succeeded, 0))
 
 
-def test_the_lock_says_whether_a_job_is_running(member):
+def test_the_lock_decides_whether_a_job_is_running(member):
     def state():
         return [(job.state, job.key, job.by, job.failures) for job in job_summaries(member, 0)]
 

@@ -12,7 +12,7 @@ from coord.options import Options
 
 
 class Follower:
-    """As much of a member as the question needs."""
+    """The parts of a follower that `PeerMonitor` uses."""
 
     def __init__(self, options: Options) -> None:
         self.options, self.now = options, 0.0
@@ -20,7 +20,7 @@ class Follower:
             role=FOLLOWER, leader="b", leader_contact=0.0, settings=SimpleNamespace(lease_reads=options.lease_reads)
         )
         self.monitor = PeerMonitor(self, lambda addresses: None)
-        #: When it asked, and for how long it waits for an answer.
+        #: The time and the timeout of each probe.
         self.asked: list[tuple[float, float]] = []
         self.monitor.check_paused = lambda peer, probe_timeout: self.asked.append(
             (round(self.now, 6), round(probe_timeout, 6))
@@ -35,12 +35,12 @@ class Follower:
     ("heartbeat", "timeout", "silence", "probe_timeout"),
     [
         (0.15, (1.5, 3.0), 0.3, 0.15),
-        (0.15, (10.0, 20.0), 2.0, 1.0),  # whose hosts or networks pause for seconds
-        (0.3, (1.5, 3.0), 0.6, 0.15),  # one late heartbeat is no silence
-        (0.05, (0.3, 0.6), 0.1, 0.1),  # a thread may wait that long for a processor
+        (0.15, (10.0, 20.0), 2.0, 1.0),  # for hosts or networks that pause for seconds
+        (0.3, (1.5, 3.0), 0.6, 0.15),  # one late heartbeat must not trigger a probe
+        (0.05, (0.3, 0.6), 0.1, 0.1),  # a thread may wait that long for a CPU
     ],
 )
-def test_it_scales_with_the_options(
+def test_the_probe_times_scale_with_the_options(
     heartbeat: float, timeout: tuple[float, float], silence: float, probe_timeout: float
 ) -> None:
     member = Follower(Options(heartbeat=heartbeat, election_timeout=timeout, session_ttl=60.0))

@@ -20,12 +20,12 @@ def numbered(first: int, count: int) -> list[bytes]:
     return [b"%d" % number for number in range(first, first + count)]
 
 
-def test_what_comes_too_fast_waits_and_comes_in_order() -> None:
+def test_frames_over_the_rate_wait_and_keep_their_order() -> None:
     admission, now = RateLimiter(), 5.0
     frames = numbered(0, 3 * BURST_FRAMES)
     taken = [frame for frame in frames if admission.admit(now, b"busy", frame)]
     assert taken == frames[:BURST_FRAMES]
-    assert admission.admit(now, b"other", b"x"), "another one has an allowance of its own"
+    assert admission.admit(now, b"other", b"x"), "each client has its own allowance"
     assert list(admission.ready(now)) == []
     while len(taken) < len(frames):
         assert admission.due() <= now + PAUSE
@@ -37,11 +37,11 @@ def test_what_comes_too_fast_waits_and_comes_in_order() -> None:
             frames.append(b"late %d" % len(frames))
             if admission.admit(now, b"busy", frames[-1]):
                 taken.append(frames[-1])
-    assert taken == frames, "nothing overtakes what waits"
+    assert taken == frames, "a frame overtook a waiting one"
     assert admission.due() == FOREVER
 
 
-def test_an_allowance_is_never_more_than_at_first() -> None:
+def test_an_allowance_never_exceeds_the_burst_size() -> None:
     admission = RateLimiter()
     for now in (1.0, 1000.0):
         taken = [admission.admit(now, b"a", b"x") for _ in range(BURST_FRAMES + 1)]
@@ -51,7 +51,9 @@ def test_an_allowance_is_never_more_than_at_first() -> None:
 
 def test_long_and_bad_frames_count_as_several() -> None:
     admission = RateLimiter()
-    assert admission.admit(0.0, b"a", bytes(FRAME_BYTES * 2 * BURST_FRAMES)), "any frame may come, after a pause"
+    assert admission.admit(0.0, b"a", bytes(FRAME_BYTES * 2 * BURST_FRAMES)), (
+        "after a pause, any frame size is admitted"
+    )
     assert not admission.admit(0.0, b"a", b"x")
     for _ in range(BURST_FRAMES // BAD_FRAME + 1):
         assert admission.admit(0.0, b"b", b"x")
@@ -66,7 +68,7 @@ def test_a_bad_frame_is_charged_even_if_it_took_the_last_token() -> None:
     assert not admission.admit((BAD_FRAME - 1) / FRAMES_PER_SECOND, b"a", b"x")
 
 
-def test_what_waits_is_bounded() -> None:
+def test_the_waiting_frames_are_bounded() -> None:
     admission = RateLimiter()
     found = [admission.admit(0.0, b"a", b"x") for _ in range(BURST_FRAMES + WAITING_MAX + 3)]
     assert found[BURST_FRAMES:] == [False] * WAITING_MAX + [None] * 3
@@ -79,13 +81,13 @@ def test_what_waits_is_bounded() -> None:
     assert admission._bytes == 0
 
 
-def test_who_has_long_said_nothing_is_forgotten() -> None:
+def test_an_idle_client_is_forgotten() -> None:
     admission = RateLimiter()
     admission.admit(0.0, b"a", b"x")
     for _ in range(BURST_FRAMES + 1):
         admission.admit(0.0, b"b", b"x")
     admission.housekeep(10.0)
-    assert list(admission._buckets) == [b"b"], "something of it waits"
+    assert list(admission._buckets) == [b"b"], "a client with waiting frames must be kept"
     list(admission.ready(10.0))
     admission.housekeep(20.0)
     assert not admission._buckets

@@ -23,9 +23,9 @@ from support.storage_builders import open_storage
 
 ADDRESSES = {name: f"tcp://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}
 SESSION = 77
-#: Whole frames; those of SAMPLES and what hypothesis makes of them are damaged before they are used.
+#: Valid frames, from SAMPLES and from Hypothesis. The tests corrupt them with `damaged`.
 whole = st.sampled_from([sent(sample) for sample in SAMPLES.values()]) | (MESSAGES | EXTREMES).map(sent)
-#: Meant for somebody else, or from nobody: nothing is wrong with them but that.
+#: Well-formed frames with a wrong recipient, sender or group.
 foreign = st.one_of(
     st.builds(lambda message: encode(A, "c", message), EXTREMES),
     st.builds(lambda message: encode(A._replace(incarnation=0), "b", message), EXTREMES),
@@ -36,7 +36,7 @@ foreign = st.one_of(
 
 
 class Member:
-    """Member b of three, following a in term 3; `now` stands still unless told."""
+    """Member b of three, following a in term 3. Time advances only when a test changes `now`."""
 
     def __init__(self) -> None:
         self.disk = MemoryDisk()
@@ -76,7 +76,7 @@ class Member:
         self.replica.iterate(self.now, [(b"route", frame) for frame in frames])
 
     def state(self) -> dict[str, Any]:
-        """All that a frame may not change: what it holds, what is on its disk, what it says, what it counts."""
+        """Return everything that a rejected frame must not change: state, disk, sent messages and counters."""
         replica, core = self.replica, self.replica.core
         counters = replica.counters
         names = (
@@ -97,7 +97,7 @@ class Member:
         }
 
     def works(self) -> None:
-        """It takes an entry, answers, applies it, and follows the same leader."""
+        """Check that the member still accepts, acknowledges and applies an entry from the same leader."""
         core, before = self.replica.core, len(self.sent)
         index = core.log.last_index + 1
         more = noop_batch(index, 3, self._put(index))
@@ -126,13 +126,13 @@ def test_a_rejected_frame_is_counted_once_and_changes_nothing(frames: list[bytes
             refused.append(frame)
     before = member.state()
     for batch in [refused] if one_iteration else [[frame] for frame in refused]:
-        # Time goes on, but not so far that anything falls due.
+        # Advance the time, but not far enough for a timer to fire.
         member.now += 1 / 1024
         member.iterate(*batch)
     after = member.state()
     assert after == before, {name: (before[name], after[name]) for name in before if before[name] != after[name]}
-    assert member.replica.counters.frames_dropped == expected, "not one drop each, by its reason"
-    assert member.replica.counters.frames_received == received + len(refused), "not each was counted as received"
+    assert member.replica.counters.frames_dropped == expected, "each frame must be counted once, by its reason"
+    assert member.replica.counters.frames_received == received + len(refused), "a frame was not counted as received"
     member.works()
 
 
@@ -141,15 +141,15 @@ def test_a_rejected_frame_is_counted_once_and_changes_nothing(frames: list[bytes
     frames=st.lists(damaged(whole) | whole | foreign, min_size=1, max_size=8), later=st.sampled_from([0.0, 0.01, 9.0])
 )
 def test_no_frame_makes_a_member_raise_or_fail(frames: list[bytes], later: float) -> None:
-    """Forged ones among them that are believed: they may say anything, and a member may even stand for election."""
+    """Some frames are valid forgeries that the member accepts. They may contain anything, and may make it campaign."""
     member = Member()
     for frame in frames:
         member.now += later
         member.iterate(frame)
         core = member.replica.core
-        assert core.log.persisted <= core.log.last_index, "more durable than there is"
+        assert core.log.persisted <= core.log.last_index, "the persisted index is beyond the log"
         assert core.term >= 3, "the term went back"
     counters = member.replica.counters
     assert counters.frames_received == 1 + len(frames), "a frame was not counted"
     assert sum(counters.frames_dropped.values()) <= len(frames), "a frame was dropped twice"
-    assert member.replica.failure is None, "it stopped itself"
+    assert member.replica.failure is None, "the member stopped itself"

@@ -1,4 +1,4 @@
-"""The folding of a schedule set into one job, and its problem."""
+"""A schedule set is reported as one job, with at most one problem."""
 
 import math
 

@@ -69,7 +69,7 @@ def test_a_name_that_is_called_other_takes_no_place():
     assert len(names.admit({}, [(LOCK, "other"), *locks(CAP)], [], 0.0)) == CAP + 1
 
 
-def test_only_idle_names_give_way():
+def test_only_idle_names_are_evicted():
     table = names.admit({}, locks(CAP), [], 0.0)
     table = names.admit(table, locks(CAP - 1), [], DAY - 1)
     assert (LOCK, "new0") not in names.admit(table, locks(1, "new"), [], DAY - 1)

@@ -60,7 +60,7 @@ def registry() -> CollectorRegistry:
 
 
 def scrape(registry: CollectorRegistry) -> dict[str, float]:
-    """Every sample as Prometheus would read it; each may be there only once."""
+    """Return every sample as Prometheus would read it, and check that no series is duplicated."""
     page = generate_latest(registry).decode()
     samples: dict[str, float] = {}
     for family in text_string_to_metric_families(page):
@@ -137,7 +137,7 @@ def test_names_keep_the_conventions(registry: CollectorRegistry) -> None:
             assert set(sample.labels) <= {"group", "node", "peer", "role", "reason", "result", "le"}
 
 
-def test_describing_asks_no_node(registry: CollectorRegistry) -> None:
+def test_describe_does_not_read_a_node(registry: CollectorRegistry) -> None:
     node = FakeNode(failure=AssertionError("asked"))
     register(node, registry)
     described = {metric.name: metric for metric in collector.NodeCollector().describe()}
@@ -157,7 +157,7 @@ def test_many_nodes_share_one_page_and_registering_twice_changes_nothing(registr
     assert len([series for series in scrape(registry) if series.startswith("coord_up")]) == 2
 
 
-def test_the_last_node_takes_the_collector_along(registry: CollectorRegistry) -> None:
+def test_unregistering_the_last_node_removes_the_collector(registry: CollectorRegistry) -> None:
     node = FakeNode()
     for _ in range(3):
         register(node, registry)
@@ -167,7 +167,7 @@ def test_the_last_node_takes_the_collector_along(registry: CollectorRegistry) ->
     Counter("coord_up", "The host may use the name again.", registry=registry)
 
 
-def test_two_nodes_of_one_name_do_not_spoil_the_page(registry: CollectorRegistry) -> None:
+def test_two_nodes_with_one_name_produce_no_duplicate_series(registry: CollectorRegistry) -> None:
     older, newer = FakeNode(), FakeNode(shown=FakeStatus(term=8))
     register(older, registry)
     register(newer, registry)
@@ -188,7 +188,7 @@ def test_a_node_that_cannot_answer_is_counted_and_the_others_shown(registry: Col
     assert scrape(registry)["coord_scrape_errors_total{}"] == 2
 
 
-def test_a_name_the_host_has_taken_is_refused_and_nothing_registered(registry: CollectorRegistry) -> None:
+def test_a_metric_name_used_by_the_application_is_refused(registry: CollectorRegistry) -> None:
     Counter("coord_raft_elections", "Somebody else's.", registry=registry)
     node = FakeNode()
     with pytest.raises(ValueError, match="coord_raft_elections"):

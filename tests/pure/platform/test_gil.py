@@ -32,7 +32,7 @@ def test_the_switch_interval_is_short_while_any_thread_waits():
     assert sys.getswitchinterval() == USUAL
 
 
-def test_many_would_only_be_in_each_others_way():
+def test_the_switch_interval_is_not_lowered_for_many_waiters():
     for number in range(FEW_WAITERS + 1):
         lower_switch_interval(number)
     assert sys.getswitchinterval() == USUAL
@@ -41,7 +41,7 @@ def test_many_would_only_be_in_each_others_way():
 
 
 @pytest.mark.parametrize("chosen", [0.01, 0.001, 0.0005, 0.0001])
-def test_what_the_host_has_chosen_stays(chosen):
+def test_the_applications_own_switch_interval_is_kept(chosen):
     sys.setswitchinterval(chosen)
     lower_switch_interval("one")
     assert sys.getswitchinterval() == pytest.approx(chosen)
@@ -50,7 +50,7 @@ def test_what_the_host_has_chosen_stays(chosen):
 
 
 @pytest.mark.parametrize("chosen", [0.02, 0.0005])
-def test_what_the_host_chooses_meanwhile_stays(chosen):
+def test_an_interval_set_by_the_application_during_a_wait_is_kept(chosen):
     lower_switch_interval("one")
     sys.setswitchinterval(chosen)
     restore_switch_interval("one")
@@ -70,7 +70,7 @@ def test_the_short_interval_is_restored_after_the_application_saved_it_and_set_i
 
 
 class Asleep:
-    """In place of the lock on which a caller sleeps."""
+    """A fake for the lock on which a caller sleeps. It records each timeout and the switch interval."""
 
     def __init__(self):
         self.slept = []
@@ -80,7 +80,7 @@ class Asleep:
         return False
 
 
-def test_a_caller_hurries_while_an_answer_is_near(monkeypatch):
+def test_the_interval_is_low_only_during_the_start_of_a_wait(monkeypatch):
     monkeypatch.setattr("coord._platform.threads.SIGNAL_CHECK_SECONDS", 60.0)
     waiter = Waiter()
     waiter._lock = lock = Asleep()
@@ -92,7 +92,7 @@ def test_a_caller_hurries_while_an_answer_is_near(monkeypatch):
     assert sys.getswitchinterval() == USUAL
 
 
-def test_threads_that_come_and_go_leave_it_as_it_was():
+def test_concurrent_threads_leave_the_switch_interval_unchanged():
     def come_and_go(who):
         for _ in range(3000):
             lower_switch_interval(who)
@@ -107,7 +107,7 @@ def test_threads_that_come_and_go_leave_it_as_it_was():
 
 
 class Machine:
-    """Stands in for `time`, in a process with a thread that takes the interpreter once that was free for `delay`."""
+    """A fake `time` module for a process with a thread that takes the GIL once it has been free for `delay`."""
 
     def __init__(self, share, delay):
         self.now, self.share, self.delay = 0.0, share, delay
@@ -127,7 +127,7 @@ class Machine:
     [(1.0, 0.0, True), (0.6, 0.003, True), (1.0, math.inf, False), (0.05, 0.0, False)],
     ids=["it computes", "it waits for a processor first", "it computes in C", "only the machine is busy"],
 )
-def test_a_computing_thread_is_found(monkeypatch, share, delay, found):
+def test_a_cpu_bound_thread_is_detected(monkeypatch, share, delay, found):
     machine = Machine(share, delay)
     monkeypatch.setattr(gil, "time", machine)
     rivals = gil.ContentionDetector()

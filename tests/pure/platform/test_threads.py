@@ -61,7 +61,7 @@ def test_an_event_needs_no_field_of_its_base_class() -> None:
     assert not event.is_set() and "unset" in repr(event)
 
 
-def test_done_before_anybody_looks(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+def test_a_future_that_finishes_before_any_wait(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     answer = kind(dispatcher)
     assert not answer.done() and answer.running() and not answer.cancel()
     answer.set_result(7)
@@ -78,7 +78,7 @@ def test_an_error_is_raised_to_every_caller(dispatcher: Dispatcher, kind: type[L
     assert answer.done() and answer.exception() is error
 
 
-def test_not_in_time(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+def test_result_times_out(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     answer = kind(dispatcher)
     with pytest.raises(TimeoutError):
         answer.result(timeout=0.001)
@@ -87,7 +87,7 @@ def test_not_in_time(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
 
 
 def test_a_waiter_is_woken_whenever_it_starts_to_wait(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
-    """The waiting and the end of it at the same time, again and again: nobody is left behind."""
+    """Finish the future and start waiting at the same time, many times over. No waiter may miss the result."""
     for number in range(2000):
         answer, heard = kind(dispatcher), threading.Event()
         together = threading.Barrier(3)
@@ -139,7 +139,7 @@ def test_awaited(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     assert asyncio.run(waits()) == "there"
 
 
-def test_callbacks_run_once_elsewhere_and_in_order(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
+def test_callbacks_run_once_in_order_on_the_dispatcher_thread(dispatcher: Dispatcher, kind: type[LoopFuture]) -> None:
     answer, calls, last = kind(dispatcher), list[tuple[int, str]](), threading.Event()
 
     def call(number: int) -> None:

@@ -19,7 +19,7 @@ def ask(
     force: bool = False,
     cluster: Cluster | None = None,
 ) -> Verdict:
-    """Ask `member` for a change, and let it work; in a `cluster`, go on asking for as long as it says so."""
+    """Request a membership change from `member`. With a `cluster`, retry while the verdict asks for that."""
     for _ in range(100):
         index = member.core.history.latest_index if expected is None else expected
         change = MemberChange(kind, name, index, f"ipc://{name}", learner, force)
@@ -28,11 +28,11 @@ def ask(
         if not verdict.again or cluster is None:
             return verdict
         cluster.run(member.core.settings.heartbeat)
-    raise AssertionError(f"it never decided: {verdict}")
+    raise AssertionError(f"the change was never decided: {verdict}")
 
 
 def group(*names: str) -> Cluster:
-    """A group led by the first, all of whose members are known."""
+    """Return a group that the first name leads, in which every member's incarnation is recorded."""
     cluster = Cluster(*names)
     cluster.elect(names[0])
     cluster.run(4.0)
@@ -42,7 +42,7 @@ def group(*names: str) -> Cluster:
 
 
 def start_joiner(cluster: Cluster, name: str, *, incarnation: int | None = None) -> Member:
-    """A fresh process of that name, which knows the present members and belongs to nothing."""
+    """Start a new process named `name`, which knows the current members but is not one of them."""
     others = [each for each in cluster.leader().core.membership.members if each != name]
     cluster.members[name] = Member(name, others, cluster.settings, incarnation=incarnation, now=cluster.now)
     cluster.down.discard(name)

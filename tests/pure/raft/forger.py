@@ -36,7 +36,7 @@ HUGE = (1 << 63) - 1
 
 
 class Target(Member):
-    """Keeps whatever a snapshot's bytes were."""
+    """A member that accepts any bytes as a snapshot."""
 
     def _restored(self, index: int) -> list[tuple[int, str]]:
         return []

@@ -36,7 +36,7 @@ batches = st.builds(
 
 
 def forged(body: bytes, *, kind: int = COMMANDS, count: int = 1, first: int = 1, length: int | None = None) -> bytes:
-    """A batch whose crc is right, whatever else it says."""
+    """Return a batch with a correct CRC, even if its other fields are invalid."""
     rest = struct.pack("<IB3xIQQQ", len(body) if length is None else length, kind, count, 1, first, 0) + body
     return struct.pack("<I", zlib.crc32(rest)) + rest
 
@@ -106,12 +106,12 @@ def test_any_bytes_are_a_batch_or_damaged(data: bytes) -> None:
         forged(b"", length=BATCH_BYTES_MAX + 1, count=1),
     ],
 )
-def test_a_right_crc_does_not_excuse_the_rest(data: bytes) -> None:
+def test_an_invalid_batch_with_a_correct_crc_is_rejected(data: bytes) -> None:
     with pytest.raises(DamagedBatch):
         read_batch(data)
 
 
-def test_a_forgery_that_says_the_truth_is_a_batch() -> None:
+def test_a_forged_batch_with_valid_fields_is_accepted() -> None:
     assert list(read_batch(forged(encode_entry(b"x"))).payloads()) == [b"x"]
 
 

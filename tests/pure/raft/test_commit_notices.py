@@ -21,7 +21,7 @@ PAUSE = 0.001
 
 
 def leader(settings: RaftSettings | None = None) -> Member:
-    """One whose last commit was soon followed by another write, which has not committed yet."""
+    """Return a leader whose last commit was soon followed by another write, which is not committed yet."""
     member = Member("a", "abc", settings).lead()
     member.propose("one")
     member.acknowledged_by("b", "c")
@@ -35,7 +35,7 @@ def acknowledge(member: Member, peer: str = "b") -> list[Send]:
     return member.receive(peer, AppendResponse(core.term, True, core.log.last_index, core.leading.rounds.newest))
 
 
-def test_a_commit_that_concerns_another_member_is_made_known_at_once() -> None:
+def test_send_commit_index_notifies_followers_immediately() -> None:
     member = leader()
     assert acknowledge(member) == []
     member.core.send_commit_index(member.now)
@@ -57,7 +57,7 @@ def test_without_an_append_the_commit_index_is_sent_after_the_pause() -> None:
     assert member.core.deadline() <= member.now + PAUSE
     told = messages(member.wait(PAUSE), Heartbeat)
     assert [heartbeat.commit for heartbeat in told] == [member.core.commit]
-    # The other one holds the entry only now.
+    # The other follower acknowledges the entry only now.
     assert len(messages(acknowledge(member, "c"), Heartbeat)) == 1
     assert member.core.deadline() > member.now + PAUSE
 

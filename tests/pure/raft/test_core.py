@@ -27,7 +27,7 @@ from support.raft_cluster import (
 )
 
 
-def test_a_leader_waits_for_its_disk_only_once_its_copy_would_decide() -> None:
+def test_a_leader_waits_for_its_disk_only_when_its_copy_completes_the_quorum() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     index = leader.propose("x")
@@ -60,7 +60,7 @@ def test_a_member_halts_if_it_sees_two_leaders_in_one_term() -> None:
 def test_after_a_halt_nothing_is_sent_written_or_promised() -> None:
     leader = Member("a", "abc").lead()
     leader.outbox.clear()
-    # All of it in the turn that ends with the halt.
+    # All of this happens in the loop iteration that ends with the halt.
     leader.core.propose(leader.now, [encode_entry(b"x")])
     leader.core.read(leader.now, 1)
     leader.core.halt("a reason")
@@ -74,7 +74,7 @@ def test_after_a_halt_nothing_is_sent_written_or_promised() -> None:
     assert leader.reads == {2: None}
 
 
-def test_a_promise_waiting_for_the_disk_dies_with_a_halt() -> None:
+def test_a_halt_drops_a_vote_that_is_waiting_for_the_disk() -> None:
     voter = Member("a", "abc")
     voter.hold_disk = True
     voter.receive("b", VoteRequest(1, 0, 0))
@@ -87,7 +87,7 @@ def test_reads_asked_just_before_winning_are_answered() -> None:
     member = Member("a", "abc")
     member.time_out()
     member.receive("b", VoteResponse(1, True, pre=True))
-    # All in one turn of the driver.
+    # The read and the deciding vote arrive in one loop iteration.
     member.core.read(member.now, 7)
     member.core.step(member.now, "b", incarnation_of("b"), VoteResponse(1, True))
     member.work()
@@ -107,7 +107,7 @@ def test_a_followers_reads_are_answered_by_the_leader() -> None:
     cluster["b"].read(1)
     cluster.settle()
     assert cluster["b"].reads == {1: leader.core.commit}
-    # Who does not lead refuses at once, so that the asker need not wait.
+    # A follower refuses immediately, so that the sender need not wait.
     answer = cluster["c"].receive("b", ReadRequest(1, 5))
     assert message(answer, ReadResponse) == ReadResponse(1, 5, 0)
 
@@ -117,7 +117,7 @@ def test_a_fresh_group_need_not_wait_an_election_timeout_for_its_first_leader() 
     fresh.core.schedule_first_election(fresh.now)
     assert fresh.core.deadline() < fresh.core.settings.election_timeout[0]
     assert all(request.pre for request in messages(fresh.time_out(), VoteRequest))
-    # Who has been in a group may have promised its leader something.
+    # A member that has been in a group may have promised its leader not to vote yet.
     used = started(1)
     used.core.schedule_first_election(used.now)
     assert used.core.deadline() >= used.core.settings.election_timeout[0]
@@ -136,7 +136,7 @@ def test_a_response_from_before_a_restart_serves_no_later_read() -> None:
     assert again.reads == {1: 6}
 
 
-def test_with_slow_answers_the_hurry_after_a_leaders_death_ends() -> None:
+def test_short_election_timeouts_after_a_leaders_death_end_after_a_few_attempts() -> None:
     member = Member("b", "abc")
     member.receive("a", Heartbeat(1, 0, 1))
     member.core.peer_gone(member.now, "a")

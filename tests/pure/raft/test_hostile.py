@@ -105,7 +105,7 @@ any_message: st.SearchStrategy[Message] = st.one_of(
     st.builds(Unknown, terms, st.just("because")),
 )
 
-#: What else may happen between messages.
+#: Other events that may happen between messages.
 events = st.sampled_from(
     ["time out", "heartbeat", "long wait", "propose", "read", "transfer", "peer gone", "sync", "hold disk", "snapshot"]
 )
@@ -145,7 +145,7 @@ def test_no_message_makes_the_core_raise(knobs: RaftSettings, steps: list[Any], 
 
 
 def forge(seed: int) -> Member:
-    """One story of forgeries, checked after each."""
+    """Run one random sequence of forged messages and events, and check the member after each."""
     rng = random.Random(seed)
     tight = RaftSettings(lease_reads=True, max_inflight_messages=1, max_append_bytes=1, max_uncommitted_bytes=200)
     members = rng.choice(["abc", "abc", "ab", "abcd"])
@@ -173,7 +173,7 @@ def test_no_forgery_makes_the_core_raise() -> None:
         member = forge(seed)
         reached |= {type(command).__name__ for command in member.done}
         reached |= set(roles(member))
-    # A forger that gets nowhere proves nothing.
+    # Forged messages that reach few commands and roles would prove little.
     assert reached >= {"Apply", "ReadOk", "ReadFailed", "StoreSnapshot", "InstallSnapshot", "SendSnapshot", "Halt"}
     assert reached >= {"MembershipChange", "ProposalsTaken", FOLLOWER, PRE_CANDIDATE, CANDIDATE, LEADER}
 
@@ -207,12 +207,13 @@ def test_a_membership_without_voters_is_refused() -> None:
     assert member.core.membership == membership_of({name: f"ipc://{name}" for name in "abc"})
 
 
-def test_batches_cut_otherwise_than_ours_are_ignored() -> None:
+def test_batches_with_other_boundaries_than_the_logs_are_ignored() -> None:
     member = Member("a", "abc", disk=Disk(hard_state=HardState(2), batches=[batch(1, 1, "x"), batch(2, 2, "y", "z")]))
-    # The first ends inside one of ours and has its term there; both of ours conflict with it all the same.
+    # The first batch ends inside one of the member's and has the same term there. Still, both of the member's batches
+    # conflict with it.
     member.receive("b", Append(2, 0, 0, 0, 1, [batch(2, 1, "x", "y"), batch(2, 3, "z", "w")]))
     assert [(one.first, one.last, one.term) for one in member.disk.batches] == [(1, 2, 2), (3, 4, 2)]
-    # These say that they are what we hold, and are not.
+    # These batches match the log's terms, but not its batch boundaries.
     for wrong in ([batch(2, 1, "x")], [batch(2, 1, "x", "y", "z")]):
         assert member.receive("b", Append(2, 0, 0, 0, 1, wrong)) == []
     assert member.receive("b", Append(2, 1, 2, 0, 1, [batch(2, 2, "y")])) == []

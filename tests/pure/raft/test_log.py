@@ -1,4 +1,4 @@
-"""The log in memory, against a plain list of entries."""
+"""The in-memory Raft log, compared with a plain list of entries."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_compaction_forgets_only_whole_batches_up_to_the_index(
     assert log.bytes == sum(len(one.data) for one in set(holder.values()) if one.first > log.base)
 
 
-def test_a_snapshot_takes_the_place_of_everything() -> None:
+def test_a_reset_replaces_the_whole_log() -> None:
     log = log_of((2, 1), (3, 2))
     log.reset(50, 9, 1234)
     assert (log.first_index, log.last_index, log.last_term, log.last_time) == (51, 50, 9, 1234)

@@ -1,4 +1,4 @@
-"""The log in memory against a plain list of entries, through any sequence of what a member does to it."""
+"""The in-memory Raft log, compared with a plain list of entries over random sequences of operations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class LogAgainstAList(RuleBasedStateMachine):
         self.persisted = 0
         self.epochs = 0
 
-    # -- What the list says -------------------------------------------------------------------------------------------
+    # -- The model ----------------------------------------------------------------------------------------------------
 
     @property
     def last(self) -> int:
@@ -34,14 +34,14 @@ class LogAgainstAList(RuleBasedStateMachine):
         return self.entries[index - self.base[0] - 1][0] if self.base[0] < index <= self.last else None
 
     def batches(self) -> list[Batch]:
-        """Each once, oldest first."""
+        """Return the model's batches, oldest first."""
         return [batch for at, (_, batch) in enumerate(self.entries) if self.base[0] + at + 1 == batch.first]
 
-    # -- What is done to both -----------------------------------------------------------------------------------------
+    # -- Changes ------------------------------------------------------------------------------------------------------
 
     @initialize(base=st.sampled_from([0, 1, 7, 1 << 40]), term=st.none() | st.integers(0, 3), data=st.data())
     def start(self, base: int, term: int | None, data: st.DataObject) -> None:
-        """A log is made with what recovery found in it."""
+        """Create the log with the batches that recovery found."""
         self.base = (base, term, 5)
         found = []
         for count in data.draw(st.lists(st.integers(1, 3), max_size=3), label="batches found"):
@@ -97,7 +97,7 @@ class LogAgainstAList(RuleBasedStateMachine):
         self.persisted = data.draw(st.integers(self.persisted + 1, self.last), label="durable up to")
         self.log.persisted = self.persisted
 
-    # -- What is asked of both ----------------------------------------------------------------------------------------
+    # -- Queries ------------------------------------------------------------------------------------------------------
 
     @precondition(lambda self: self.entries)
     @rule(data=st.data())
@@ -150,7 +150,7 @@ class LogAgainstAList(RuleBasedStateMachine):
         expected = (ends[-1].last, ends[-1].term) if ends else (self.base[0], self.base[1] or 0)
         assert self.log.newest_not_above(index, term) == expected
 
-    # -- What always holds --------------------------------------------------------------------------------------------
+    # -- Invariants ---------------------------------------------------------------------------------------------------
 
     @invariant()
     def ends_agree(self) -> None:

@@ -75,7 +75,7 @@ ONE = ["a", "tcp://a", 1, True]
         [1, [ONE], 1],
     ],
 )
-def test_what_is_no_membership_is_refused(value: Any) -> None:
+def test_an_invalid_membership_is_refused(value: Any) -> None:
     with pytest.raises(ValueError, match="invalid membership"):
         read_membership(msgpack.packb(value))
 
@@ -101,10 +101,10 @@ VOTER = ["", 1, True, False, False, 1]
         (["a"], [], ["b 00000000000004D2"]),
     ],
 )
-def test_members_go_by_names_that_can_be_sent_to(
+def test_a_membership_with_invalid_member_names_is_refused(
     names: list[str], outgoing: list[str], placeholders: list[str]
 ) -> None:
-    """A leader with a bug says so, and every member writes it down; none could encode a frame to them any more."""
+    """If a buggy leader committed such a name, no member could encode a frame for it."""
     payload = msgpack.packb([1, [[name, *VOTER] for name in names], outgoing, placeholders, 1])
     with pytest.raises(ValueError, match="invalid membership"):
         read_membership(payload)
@@ -136,7 +136,7 @@ def numbered(number: int) -> Membership:
     indexes=st.lists(st.integers(1, 50), unique=True).map(sorted),
     cuts=st.lists(st.tuples(st.sampled_from(["truncate", "compact"]), st.integers(1, 50)), max_size=4),
 )
-def test_history_answers_as_a_list_of_all_would(indexes: list[int], cuts: list[tuple[str, int]]) -> None:
+def test_the_history_matches_a_plain_model(indexes: list[int], cuts: list[tuple[str, int]]) -> None:
     history, model = MembershipHistory(0, numbered(0)), {0: 0}
     for index in indexes:
         history.append(index, numbered(index))

@@ -1,4 +1,4 @@
-"""Changing the members: joint consensus, learners, successors of lost disks, and what is refused (dissertation 4)."""
+"""Membership changes: joint consensus, learners, replacing lost disks, and refusals (dissertation, chapter 4)."""
 
 from __future__ import annotations
 
@@ -42,17 +42,17 @@ from pure.raft.changing_groups import ask, group, start_joiner, voters
 from support.raft_cluster import Disk, Member, incarnation_of, membership_batch, messages
 
 # ---------------------------------------------------------------------------------------------------------------------
-# The way of a change.
+# The steps of a change.
 
 
-def test_a_new_member_learns_catches_up_and_votes() -> None:
+def test_a_new_member_joins_as_a_learner_catches_up_and_votes() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     leader.propose("x")
     assert ask(leader, ADD, "d").index
     assert leader.core.membership.members["d"] == MemberRecord("ipc://d", ANY, voter=False, promote=True)
     cluster.run(1.0)
-    assert voters(leader) == ("a", "b", "c"), "it votes before anybody heard of it"
+    assert voters(leader) == ("a", "b", "c"), "the new member is a voter before it has responded"
     joiner = start_joiner(cluster, "d")
     cluster.run(1.0)
     assert joiner.applied == leader.applied
@@ -62,7 +62,7 @@ def test_a_new_member_learns_catches_up_and_votes() -> None:
         assert member.core.membership.members["d"].incarnation == incarnation_of("d")
 
 
-def test_a_learner_stays_one_until_it_is_promoted() -> None:
+def test_a_learner_stays_a_learner_until_it_is_promoted() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     ask(leader, ADD, "d", learner=True)
@@ -81,7 +81,7 @@ def test_a_learner_stays_one_until_it_is_promoted() -> None:
 
 
 def test_a_partitioned_learner_has_no_leader() -> None:
-    """Else it would never say where it is, to a leader that looks for it elsewhere."""
+    """Otherwise it would never announce its address to a leader that dials an outdated one."""
     cluster = group("a", "b", "c")
     cluster.run(0.5)
     ask(cluster.leader(), ADD, "d", learner=True, cluster=cluster)
@@ -118,7 +118,7 @@ def test_pitfall_28_a_leader_that_is_removed_hands_over_and_stops() -> None:
     assert successor.core.term == 2, "it took more than one election"
 
 
-def test_a_leader_that_is_going_does_not_count_itself() -> None:
+def test_a_leader_that_is_being_removed_does_not_count_itself() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
     cluster.partition("a")
@@ -127,12 +127,12 @@ def test_a_leader_that_is_going_does_not_count_itself() -> None:
     joint = leader.core.membership
     assert joint.quorums == (("b", "c"), ("a", "b", "c"))
     leader.receive("b", AppendResponse(1, True, index, leader.core.leading.rounds.newest))
-    assert leader.core.commit < index, "committed by one of the two voters that are to stay"
+    assert leader.core.commit < index, "committed with only one of the two remaining voters"
     leader.receive("c", AppendResponse(1, True, index, leader.core.leading.rounds.newest))
     assert leader.core.commit >= index
 
 
-def test_the_successor_of_a_lost_disk_takes_its_place_at_once() -> None:
+def test_the_successor_of_a_lost_disk_takes_its_place() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.crash("b")
@@ -153,7 +153,7 @@ def test_the_successor_of_a_lost_disk_takes_its_place_at_once() -> None:
 
 
 def test_pitfall_46_the_place_of_a_lost_disk_is_kept_until_its_successor_has_the_log() -> None:
-    """Were the successor to count at once, "a" and "b" would be a majority without what "b" has forgotten."""
+    """If the successor counted immediately, "a" and "b" would be a majority without the entries that "b" lost."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     ask(leader, REPLACE, "b", cluster=cluster)
@@ -193,11 +193,11 @@ def test_a_removed_name_may_be_added_again_with_another_disk() -> None:
     cluster.run(2.0)
     assert voters(leader) == ("a", "b", "c")
     assert leader.core.membership.members["c"].incarnation == 78
-    assert not cluster["c"].halted, "it took the end of its predecessor for its own"
+    assert not cluster["c"].halted, "the new member took its predecessor's removal for its own"
 
 
-def test_one_that_is_awaited_has_something_from_the_leader_before() -> None:
-    """It is believed once it has lived on with what says who lost a place: an old directory would have stopped."""
+def test_a_new_incarnation_is_recorded_only_after_it_holds_the_membership_for_several_rounds() -> None:
+    """An old data directory would stop itself once it had that membership, so the leader waits to see it survive."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     assert ask(leader, ADD, "d", learner=True).index
@@ -209,14 +209,14 @@ def test_one_that_is_awaited_has_something_from_the_leader_before() -> None:
         leader.receive("d", HeartbeatResponse(core.term, core.leading.rounds.newest, verified), incarnation=incarnation)
         return core.seen.get("d", ANY)
 
-    assert [answer(newest - 1, 77) for _ in range(5)] == [ANY] * 5, "it does not hold the entry that added it"
-    assert [answer(newest, 77), answer(newest, 77)] == [ANY, ANY], "it may stop itself yet"
+    assert [answer(newest - 1, 77) for _ in range(5)] == [ANY] * 5, "it lacks the entry that added it"
+    assert [answer(newest, 77), answer(newest, 77)] == [ANY, ANY], "it may still stop itself"
     assert [answer(newest, 78), answer(newest, 78), answer(newest, 78)] == [ANY, ANY, 78]
-    assert answer(newest, 77) == 78, "another one is believed later"
+    assert answer(newest, 77) == 78, "another incarnation replaced the recorded one"
 
 
 def test_an_initial_member_removed_before_any_contact_keeps_its_identity() -> None:
-    """Its vote still counts with the outgoing ones, and may be given once only (pitfall 46)."""
+    """Its vote still counts among the outgoing voters, and must be cast only once (pitfall 46)."""
     known = {name: MemberRecord(f"ipc://{name}", incarnation_of(name)) for name in "ab"}
     before = Membership({**known, "c": MemberRecord("ipc://c")}, 7)
     member = Member("a", "abc")
@@ -268,7 +268,7 @@ def test_pitfall_26_a_new_member_takes_a_snapshot_that_does_not_name_it() -> Non
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What is refused.
+# Refused changes.
 
 
 def test_pitfall_22_no_change_before_an_entry_of_the_own_term_has_committed() -> None:
@@ -282,7 +282,7 @@ def test_pitfall_22_no_change_before_an_entry_of_the_own_term_has_committed() ->
     assert ask(member, ADD, "d").index
 
 
-def test_pitfall_29_a_change_is_made_of_the_membership_it_was_decided_on() -> None:
+def test_pitfall_29_a_change_applies_only_to_the_membership_it_was_based_on() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     seen = leader.core.history.latest_index
@@ -311,7 +311,7 @@ def test_one_change_at_a_time() -> None:
         (PROMOTE, "b", "'b' is already a voter"),
     ],
 )
-def test_what_makes_no_sense_is_refused_for_good(kind: str, name: str, problem: str) -> None:
+def test_an_impossible_change_is_refused_permanently(kind: str, name: str, problem: str) -> None:
     cluster = group("a", "b", "c")
     verdict = ask(cluster.leader(), kind, name)
     assert (verdict.index, verdict.again) == (0, False)
@@ -331,7 +331,7 @@ def test_removing_one_too_many_is_refused_unless_forced() -> None:
 
 
 def test_a_recently_active_member_is_probed_again() -> None:
-    """ "c" has just died, and without "b" it would be needed: the group could never decide anything again."""
+    """ "c" has just died. If "b" were removed, every quorum would need "c", and the group would be stuck."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     leader.propose("x")
@@ -366,7 +366,7 @@ def test_the_last_voter_stays() -> None:
     assert "That is not a majority" in objection(two, MemberChange(REPLACE, "b", 0, "y"))
 
 
-def test_who_listens_nowhere_cannot_be_joined() -> None:
+def test_a_member_without_a_listen_address_cannot_be_joined() -> None:
     alone = Membership({"a": MemberRecord("", 1)}, 7)
     assert "has no listen address" in objection(alone, MemberChange(ADD, "b", 0, "y"))
 
@@ -389,8 +389,8 @@ def test_pitfall_27_a_lagging_learner_is_not_promoted() -> None:
     assert voters(leader) == ("a", "b", "c", "d")
 
 
-def test_pitfall_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
-    """Under a steady load nobody ever does."""
+def test_pitfall_27_catching_up_does_not_require_the_whole_log() -> None:
+    """Under steady load, no follower ever has the whole log."""
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     ask(leader, ADD, "d")
@@ -406,7 +406,7 @@ def test_pitfall_27_catching_up_does_not_mean_to_hold_all_there_is() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# In force from the log, and taken back with it.
+# A membership takes effect when it is appended, and is undone by a truncation.
 
 
 def test_pitfall_23_a_membership_takes_effect_when_it_is_appended() -> None:
@@ -421,7 +421,7 @@ def test_pitfall_23_a_membership_takes_effect_when_it_is_appended() -> None:
     assert follower.core.quorums == leader.core.quorums
 
 
-def test_pitfall_24_a_restart_and_a_truncation_go_by_the_log() -> None:
+def test_pitfall_24_the_membership_follows_the_log_after_a_restart_or_truncation() -> None:
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.partition("a")
@@ -430,7 +430,7 @@ def test_pitfall_24_a_restart_and_a_truncation_go_by_the_log() -> None:
     joint = leader.core.membership
     cluster.crash("a")
     cluster.restart("a")
-    assert cluster["a"].core.membership == joint, "a restart forgot what the log says"
+    assert cluster["a"].core.membership == joint, "the restart lost the membership in the log"
     cluster.elect("b")
     cluster.run(1.0)
     cluster.heal()
@@ -451,15 +451,19 @@ def test_a_lagging_follower_accepts_a_leader_that_it_does_not_know() -> None:
     leader.core.transfer_leadership(leader.now, "d")
     cluster.run(1.0)
     assert cluster.leader().name == "d"
-    assert any(command.to == "c" for command in cluster["d"].all(Introduce)), "c can answer only whom it can find"
+    assert any(command.to == "c" for command in cluster["d"].all(Introduce)), (
+        "c needs the new leader's address to respond"
+    )
     cluster.heal()
     cluster.run(4.0)
     assert cluster["c"].core.membership == cluster.leader().core.membership
 
 
 def test_a_candidate_that_is_not_known_yet_gets_the_vote_it_needs() -> None:
-    """Of four voters the leader is dead, "d" has an end of the log that "b" has not, and "c" lags behind the entry that
-    made "d" a voter. Only "d" can win, and only with the vote of "c"."""
+    """Only "d" can win, and only with the vote of "c", which lacks the entry that made "d" a voter.
+
+    The leader of the four voters is dead, and "d" has entries that "b" lacks.
+    """
     cluster = group("a", "b", "c")
     leader = cluster.leader()
     cluster.partition("c")
@@ -479,7 +483,7 @@ def test_a_candidate_that_is_not_known_yet_gets_the_vote_it_needs() -> None:
 
 
 def test_a_vote_is_for_a_disk_and_not_for_a_name() -> None:
-    """ "b" was replaced, and "c" does not know it yet: both disks may ask for its vote in one term."""
+    """ "b" was replaced, and "c" does not know that yet. Both disks may request its vote in one term."""
     cluster = group("a", "b", "c")
     voter = cluster["c"]
     voter.now += 10
@@ -505,7 +509,7 @@ def test_pitfall_47_a_fresh_disk_under_an_old_name_does_not_campaign_by_an_old_m
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Founding.
+# Bootstrap.
 
 
 def test_pitfall_50_bootstrap_needs_all_members_or_a_majority_and_a_delay() -> None:
@@ -513,14 +517,14 @@ def test_pitfall_50_bootstrap_needs_all_members_or_a_majority_and_a_delay() -> N
     member.core.schedule_first_election(0.0)
     member.time_out()
     member.receive("b", VoteResponse(1, True, pre=True))
-    assert member.core.role == PRE_CANDIDATE, "founded by two of three at once"
+    assert member.core.role == PRE_CANDIDATE, "two of three members bootstrapped without the delay"
     member.receive("c", VoteResponse(1, True, pre=True))
     assert member.core.role != PRE_CANDIDATE
     late = Member("a", "abc")
     late.wait(2.0)
     late.time_out()
     late.receive("b", VoteResponse(1, True, pre=True))
-    assert late.core.role != PRE_CANDIDATE, "a majority waits for the third for ever"
+    assert late.core.role != PRE_CANDIDATE, "the majority still waits for the third member"
 
 
 def test_a_rejection_from_an_older_term_starts_no_bootstrap_election() -> None:
@@ -555,7 +559,7 @@ NAMES = "abcde"
 
 @st.composite
 def memberships(draw: Any) -> Membership:
-    """What any number of changes may make of a group."""
+    """Generate a membership that results from any number of valid changes."""
     initial_members = draw(st.sampled_from(["a", NAMES]))
     membership = Membership({name: MemberRecord(f"ipc://{name}", 1) for name in initial_members}, 7, protocol=2)
     for index in range(draw(st.integers(0, 12))):
@@ -577,7 +581,7 @@ def memberships(draw: Any) -> Membership:
 
 
 @given(memberships())
-def test_every_membership_that_can_come_about_is_written_and_read(membership: Membership) -> None:
+def test_every_reachable_membership_round_trips(membership: Membership) -> None:
     assert read_membership(membership.encode()) == membership
     assert membership.electorate()
     assert read_membership(settled(membership).encode()) == settled(membership)
@@ -585,7 +589,7 @@ def test_every_membership_that_can_come_about_is_written_and_read(membership: Me
 
 @given(memberships(), st.sets(st.sampled_from(NAMES)))
 def test_a_change_never_lets_two_disjoint_majorities_decide(membership: Membership, some: set[str]) -> None:
-    """Of any membership and the one that follows it: a set that decides alone under one leaves none under the other."""
+    """If a set of voters is a quorum of one membership, the remaining voters are not a quorum of the next one."""
     following = []
     if membership.outgoing:
         following.append(settled(membership))
@@ -600,7 +604,7 @@ def test_a_change_never_lets_two_disjoint_majorities_decide(membership: Membersh
     for after in following:
         others = {*membership.voters, *after.voters, *membership.outgoing, *after.outgoing} - some
         decides = joint_result(membership.quorums, some, set()) == WON
-        # A replaced voter and its successor are two: the place of the first is a ghost.
+        # A replaced voter and its successor are different voters: a placeholder stands in for the former.
         renamed = {
             name for name in others if after.members.get(name) == membership.members.get(name) or name not in some
         }
@@ -612,7 +616,7 @@ def test_a_change_never_lets_two_disjoint_majorities_decide(membership: Membersh
     st.sets(st.sampled_from(NAMES)),
     st.sets(st.sampled_from(NAMES)),
 )
-def test_both_halves_must_agree(quorums: list[set[str]], granted: set[str], refused: set[str]) -> None:
+def test_a_joint_quorum_needs_both_majorities(quorums: list[set[str]], granted: set[str], refused: set[str]) -> None:
     refused = refused - granted
     results = [vote_result(voters, granted, refused) for voters in quorums]
     expected = LOST if LOST in results else WON if all(result == WON for result in results) else PENDING
@@ -621,7 +625,7 @@ def test_both_halves_must_agree(quorums: list[set[str]], granted: set[str], refu
     assert (held_by_all(quorums, held.__getitem__) == 5) == all(result == WON for result in results)
 
 
-def test_a_group_founded_by_names_has_no_index() -> None:
+def test_the_defaults_of_a_new_group() -> None:
     assert membership_of({"a": "x"}).members["a"].incarnation == ANY
     assert membership_changes.MEMBERS_MAX < 100
     assert Disk().commit == 0

@@ -40,23 +40,25 @@ OPTIONS = replace(coord.Options(), heartbeat=0.05, election_timeout=(0.3, 0.6), 
 # The core.
 
 
-def test_the_end_of_a_change_that_only_the_leaving_leader_has_does_not_stop_the_group() -> None:
-    """ "a" leads "a" and "b", and is to go. Its last entry is on its own disk only as it crashes. It comes back with a
-    longer log than "b", which needs its vote; so it must campaign itself (dissertation 4.2.2)."""
+def test_a_final_membership_entry_that_only_the_removed_leader_has_does_not_stop_the_group() -> None:
+    """The removed leader must campaign, because "b" needs its vote but has a shorter log (dissertation 4.2.2).
+
+    "a" leads "a" and "b", and is being removed. It crashes while its last entry is only on its own disk.
+    """
     cluster = group("a", "b")
     leader = cluster["a"]
     assert ask(leader, REMOVE, "a", cluster=cluster).index
     joint = leader.core.history.latest_index
     cluster.collect()
     cluster.network.clear()
-    # "b" takes the joint membership; nothing that follows reaches it.
+    # "b" receives the joint membership, but nothing after it.
     follower = cluster["b"]
     for batch in leader.core.log.between(follower.core.log.last_index + 1, joint):
         follower.core.append(batch)
     follower.work()
     follower.outbox.clear()
     leader.receive("b", AppendResponse(leader.core.term, True, joint, leader.core.leading.rounds.newest))
-    assert leader.core.commit == joint and leader.core.quorums == (("b",),), "the last step is not on its way"
+    assert leader.core.commit == joint and leader.core.quorums == (("b",),), "the final entry was not appended"
     cluster.collect()
     cluster.network.clear()
     for name in "ab":
@@ -64,17 +66,17 @@ def test_the_end_of_a_change_that_only_the_leaving_leader_has_does_not_stop_the_
     for name in "ab":
         cluster.restart(name)
     cluster.run(60.0)
-    assert any(member.core.is_established_leader for member in cluster.members.values()), "nobody ever leads again"
+    assert any(member.core.is_established_leader for member in cluster.members.values()), "no leader was elected"
 
 
-def test_the_end_of_a_change_that_only_a_leaving_follower_has_does_not_stop_the_group() -> None:
-    """Three of four live, which is a majority of the old voters, and two of them one of the new."""
+def test_a_final_membership_entry_that_only_the_removed_follower_has_does_not_stop_the_group() -> None:
+    """Three of four members survive: a majority of the old voters, which includes a majority of the new ones."""
     cluster = group("a", "b", "c", "d")
     leader = cluster["a"]
     cluster.cut |= {("b", "a")}
     assert ask(leader, REMOVE, "b", cluster=cluster).index
-    assert leader.core.membership.outgoing, "it is complete already"
-    # Only "b" hears of the last step.
+    assert leader.core.membership.outgoing, "the change is already complete"
+    # Only "b" receives the final entry.
     heard = dict.fromkeys("cd", 0)
 
     def watch(sender: str, send: object, arrives: bool) -> None:
@@ -84,17 +86,19 @@ def test_the_end_of_a_change_that_only_a_leaving_follower_has_does_not_stop_the_
 
     cluster.on_message = watch
     cluster.run(0.5)
-    assert cluster["b"].core.log.last_index > max(heard.values()), "they have it too"
+    assert cluster["b"].core.log.last_index > max(heard.values()), "c or d also has the final entry"
     cluster.crash("a")
     cluster.heal()
     cluster.run(60.0)
-    assert any(cluster[name].core.is_established_leader for name in "bcd"), "nobody ever leads again"
+    assert any(cluster[name].core.is_established_leader for name in "bcd"), "no leader was elected"
 
 
 @pytest.mark.xfail(strict=True, reason="the price of founding by a majority; `expect` of all rules it out")
-def test_a_disk_lost_before_all_know_it_does_not_vote_an_entry_away() -> None:
-    """ "c" came after the founding, and "b" has not heard that. What "a" and "c" committed is lost with its disk:
-    one of three, and nobody was replaced."""
+def test_a_disk_lost_before_all_members_recorded_it_loses_no_committed_entry() -> None:
+    """Only one of three disks is lost and no member is replaced, but an entry that "a" and "c" committed is lost.
+
+    "c" started after the bootstrap, and "b" has not received its incarnation.
+    """
     cluster = Cluster("a", "b", "c")
     cluster.crash("c")
     cluster.run(10.0)
@@ -116,29 +120,29 @@ def test_a_disk_lost_before_all_know_it_does_not_vote_an_entry_away() -> None:
     assert cluster[other].core.role != LEADER, "it leads without a committed entry"
 
 
-def test_who_answered_an_hour_ago_is_asked_again() -> None:
+def test_a_member_that_responded_long_ago_is_probed_again_before_a_removal() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
-    assert ask(leader, REMOVE, "b").again, "decided without asking"
+    assert ask(leader, REMOVE, "b").again, "decided without probing the members"
     cluster.run(60.0)
     cluster.crash("c")
     cluster.run(10.0)
     verdict = ask(leader, REMOVE, "b", cluster=cluster)
-    assert verdict.index == 0, "only a dead member is left to decide with"
+    assert verdict.index == 0, "the remaining quorum would need a dead member"
 
 
-def test_who_has_died_since_it_answered_is_asked_again() -> None:
+def test_a_member_that_died_after_its_response_is_probed_again_before_a_removal() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
-    assert ask(leader, REMOVE, "b").again, "decided without asking"
+    assert ask(leader, REMOVE, "b").again, "decided without probing the members"
     cluster.run(0.5)
     cluster.crash("c")
     cluster.run(5.0)
     verdict = ask(leader, REMOVE, "b", cluster=cluster)
-    assert verdict.index == 0, "only a dead member is left to decide with"
+    assert verdict.index == 0, "the remaining quorum would need a dead member"
 
 
-def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
+def test_the_memory_of_abandoned_changes_is_bounded() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
     for number in range(2000):
@@ -147,7 +151,7 @@ def test_changes_that_were_given_up_are_not_remembered_without_bound() -> None:
     assert len(leader.core.leading.requested_changes) < 1000
 
 
-def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
+def test_two_competing_changes_do_not_starve_each_other() -> None:
     cluster = group("a", "b", "c", "d", "e")
     leader = cluster["a"]
     made = []
@@ -157,10 +161,10 @@ def test_two_that_want_a_change_do_not_keep_each_other_from_it() -> None:
             if leader.core.change_members(leader.now, change).index:
                 made.append(name)
             cluster.run(leader.core.settings.heartbeat / 2)
-    assert made, "with all members there, nothing was decided in a hundred heartbeats"
+    assert made, "no change was made in 100 heartbeats, although all members responded"
 
 
-def test_a_name_added_again_at_once_is_introduced_to() -> None:
+def test_a_name_that_is_added_again_immediately_gets_an_introduction() -> None:
     cluster = group("a", "b", "c")
     leader = cluster["a"]
     cluster.crash("c")
@@ -169,15 +173,15 @@ def test_a_name_added_again_at_once_is_introduced_to() -> None:
     assert voters(leader) == ("a", "b")
     leader.done.clear()
     assert ask(leader, ADD, "c", cluster=cluster).index
-    assert leader.core.leading.progress["c"].match == 0, "a fresh disk is believed to hold what another held"
+    assert leader.core.leading.progress["c"].match == 0, "the new disk inherited the old one's match index"
     cluster.run(10.0)
-    assert any(command.to == "c" for command in leader.all(Introduce)), "a fresh member is never told its group"
+    assert any(command.to == "c" for command in leader.all(Introduce)), "the new member got no introduction"
 
 
 def test_a_leader_that_is_replaced_is_not_its_own_successor() -> None:
     cluster = group("a", "b", "c")
     for _ in range(3):
-        # Asked itself, it hands leadership over first.
+        # A leader that is asked to replace itself transfers leadership first.
         assert ask(cluster["a"], REPLACE, "a").again
         cluster.run(1.0)
     assert ask(cluster.leader(), REPLACE, "a", cluster=cluster).index
@@ -199,7 +203,7 @@ def test_a_learner_that_is_replaced_is_not_its_own_successor() -> None:
     assert leader.core.membership.members["d"].incarnation != incarnation_of("d")
 
 
-def test_no_membership_is_too_large_for_an_offer_of_a_snapshot() -> None:
+def test_every_membership_fits_in_a_snapshot_offer() -> None:
     membership = Membership({"a": MemberRecord("tcp://a:1", 1)}, 7)
     for number in range(200):
         name = f"member-{number:03}.rack-17.zone-b.region-eu.example.internal"
@@ -210,16 +214,16 @@ def test_no_membership_is_too_large_for_an_offer_of_a_snapshot() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Whole members.
+# Complete members in the simulation.
 
 
 def test_refusals_count_only_while_they_are_repeated() -> None:
-    """One was refused by a member that lagged, and long after that by another one."""
+    """Refusals by two lagging members at very different times must not add up to a majority."""
     core = group("a", "b", "c")["b"].core
     assert core.belonged
     for name in "ac":
         core.refused_by(core.now, name, incarnation_of(name), "no")
-    assert not core.removed, "it follows a leader"
+    assert not core.removed, "refusals count although the member follows a leader"
     core.peer_gone(core.now, "a")
     assert core.leader is None
     long_after = core.now + 10 * core.settings.election_timeout[1]
@@ -231,7 +235,7 @@ def test_refusals_count_only_while_they_are_repeated() -> None:
 
 
 class Harness(Simulation):
-    """Members in virtual time, on a network where nothing goes wrong by itself."""
+    """Members in virtual time, on a network without random faults."""
 
     def __init__(self, names: str) -> None:
         super().__init__(1, tuple(names), dict.fromkeys(names, OPTIONS))
@@ -254,7 +258,7 @@ class Harness(Simulation):
         return max((process for process in self.alive() if process is not leader), key=lambda process: process.name)
 
     def want(self, process: SimProcess, kind: str, name: str, address: str) -> list[CoordError | None]:
-        """Ask `process` for a change; what will have been said to whoever wanted it."""
+        """Request a change from `process`. Return a list that will receive the outcome."""
         told: list[CoordError | None] = []
         request = MembershipRequest(kind, name, address, False, False, told.append)
         process.calls.append(lambda: process.replica.membership_requests.begin(request))
@@ -266,7 +270,7 @@ class Harness(Simulation):
         assert self.run_until(lambda: told, self.timeline.now + 5) and told == [None], f"{kind} {name}: {told}"
 
     def start_elsewhere(self, member: str) -> None:
-        """A fresh disk, at another place than the member of that name had."""
+        """Start `member` with a fresh disk at a new address."""
         peers = {**self.addresses, member: address_of("elsewhere")}
         self.add_place("elsewhere", member, OPTIONS, StartArguments(peers, join=True))
         self.start("elsewhere")
@@ -276,8 +280,8 @@ class Harness(Simulation):
         return record is not None and record.voter
 
 
-def test_members_started_before_they_are_added_found_no_group_of_their_own() -> None:
-    """`Cluster.add`: "Then, or before, start it", with the present members and itself for peers."""
+def test_members_started_before_they_are_added_do_not_bootstrap_their_own_group() -> None:
+    """`Cluster.add` allows starting a member first, with the current members and itself as its peers."""
     harness = Harness("a")
     peers = {name: address_of(name) for name in "abc"}
     for name in "bc":
@@ -287,8 +291,8 @@ def test_members_started_before_they_are_added_found_no_group_of_their_own() -> 
     assert [process.name for process in harness.leading()] == ["a"]
 
 
-def test_who_was_refused_by_a_group_founds_no_other() -> None:
-    """Two of three disks are lost at once. The third has all there was, and says so before it goes."""
+def test_members_that_a_group_refused_do_not_bootstrap_another() -> None:
+    """Two of three disks are lost together. The third member has all data, and refuses the new ones before it dies."""
     harness = Harness("abc")
     peers = {"a": address_of("a"), "b": address_of("b2"), "c": address_of("c2")}
     for name in "bc":
@@ -301,10 +305,10 @@ def test_who_was_refused_by_a_group_founds_no_other() -> None:
     assert not harness.leading()
     harness.start("a")
     harness.wait(5.0)
-    assert not harness.leading(), "one of three decides"
+    assert not harness.leading(), "one of three members became leader"
 
 
-def test_a_name_added_again_is_found_where_it_was_said_to_be() -> None:
+def test_a_name_added_again_is_dialled_at_its_new_address() -> None:
     harness = Harness("abc")
     gone = harness.follower().name
     harness.kill(gone, power=False)
@@ -317,7 +321,7 @@ def test_a_name_added_again_is_found_where_it_was_said_to_be() -> None:
     harness.made(ADD, gone, address_of("elsewhere"))
     harness.start_elsewhere(gone)
     harness.wait(20.0)
-    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
+    assert harness.votes(gone), f"the leader dials {harness.leader().replica.joining.peers()[gone]}"
 
 
 def test_an_address_that_was_added_later_wins_over_the_peers_of_an_older_start() -> None:
@@ -333,7 +337,7 @@ def test_an_address_that_was_added_later_wins_over_the_peers_of_an_older_start()
     harness.made(ADD, gone, address_of("elsewhere"))
     harness.start_elsewhere(gone)
     harness.wait(20.0)
-    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
+    assert harness.votes(gone), f"the leader dials {harness.leader().replica.joining.peers()[gone]}"
 
 
 def test_a_leader_may_be_replaced_at_another_address() -> None:
@@ -346,10 +350,10 @@ def test_a_leader_may_be_replaced_at_another_address() -> None:
     harness.wait(3.0)
     harness.start_elsewhere(gone)
     harness.wait(15.0)
-    assert harness.votes(gone), f"they look for it at {harness.leader().replica.joining.peers()[gone]}"
+    assert harness.votes(gone), f"the leader dials {harness.leader().replica.joining.peers()[gone]}"
 
 
-def test_a_replacement_that_never_reached_a_leader_is_not_said_to_be_done() -> None:
+def test_a_replacement_that_never_reached_a_leader_is_not_reported_as_done() -> None:
     harness = Harness("abc")
     harness.made(ADD, "d", address_of("d"))
     leader, asked = harness.leader(), harness.follower()
@@ -359,10 +363,10 @@ def test_a_replacement_that_never_reached_a_leader_is_not_said_to_be_done() -> N
     harness.made(ADD, "e", address_of("e"))
     harness.wait(1.0)
     assert leader.replica.core.membership.members["d"].address == address_of("d")
-    assert told != [None], "it was said to be done, and was not"
+    assert told != [None], "the replacement was reported as done"
 
 
-def test_what_was_made_and_undone_while_its_asker_slept_is_not_made_again() -> None:
+def test_a_change_made_and_undone_while_its_requester_was_partitioned_is_not_repeated() -> None:
     harness = Harness("abc")
     asked = harness.follower()
     told = harness.want(asked, ADD, "d", address_of("d"))
@@ -376,7 +380,7 @@ def test_what_was_made_and_undone_while_its_asker_slept_is_not_made_again() -> N
         if number % 100 == 0:
             harness.wait(0.1)
     harness.wait(2.0)
-    assert not told, "it has heard of it already"
+    assert not told, "the requester already has an outcome"
     harness.heal()
     assert harness.run_until(lambda: told, harness.timeline.now + 20)
     harness.wait(2.0)
@@ -384,8 +388,8 @@ def test_what_was_made_and_undone_while_its_asker_slept_is_not_made_again() -> N
     assert "d" not in harness.leader().replica.core.membership.members
 
 
-def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
-    """Its caller was told that nothing was changed."""
+def test_a_change_request_older_than_a_refused_one_is_not_applied() -> None:
+    """The caller was already notified that nothing was changed."""
     harness = Harness("abc")
     leader, asked = harness.leader().replica, harness.follower().replica
     answers: list[Any] = []
@@ -393,7 +397,7 @@ def test_what_was_refused_is_not_made_when_the_request_comes_again() -> None:
     first = ChangeRequest(leader.core.term, 7, MemberChange(REMOVE, "nobody", leader.core.history.latest_index))
     leader.inbox._step(asked.identity, first)
     before = leader.core.history.latest_index
-    # An earlier one of the same process, that took longer.
+    # An earlier request of the same process arrives late.
     leader.inbox._step(
         asked.identity, ChangeRequest(leader.core.term, 6, MemberChange(ADD, "e", before, address_of("e")))
     )
@@ -443,7 +447,7 @@ def test_a_disk_too_full_for_the_group_number_does_not_stop_the_member() -> None
     assert kept == [(77, 78)]
 
 
-def test_who_is_no_member_changes_no_members() -> None:
+def test_an_unknown_peer_cannot_change_the_membership() -> None:
     harness = Harness("abc")
     leader = harness.leader().replica
     before = leader.core.history.latest_index
@@ -479,7 +483,7 @@ def test_rejections_of_a_peer_from_another_group_are_rate_limited() -> None:
     assert len(told) < 100
     harness.wait(1.0)
     told.clear()
-    # An answer is not answered, whether it was meant for this member or not.
+    # A rejection gets no response, whether or not it was addressed to this member.
     for incarnation in (replica.identity.incarnation, 77):
         replica.inbox._receive(
             b"", encode(unknown_peer, replica.identity.name, answer, recipient_incarnation=incarnation)
@@ -489,8 +493,8 @@ def test_rejections_of_a_peer_from_another_group_are_rate_limited() -> None:
     assert len(told) == 1
 
 
-def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> None:
-    """Without a leader it names what it was told; it is refused once the others are too few to have one."""
+def test_one_peer_from_another_group_does_not_get_a_member_refused() -> None:
+    """A leaderless member records each rejection. It counts as refused only if the rest cannot form a majority."""
     harness = Harness("abc")
     process = harness.follower()
     replica, others = process.replica, sorted({*"abc"} - {process.name})
@@ -502,7 +506,9 @@ def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> No
 
     for name in others:
         told_by(name)
-    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it follows a leader"
+    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), (
+        "rejections count although the member follows a leader"
+    )
     for name in others:
         harness.kill(name, power=False)
     assert harness.run_until(lambda: replica.core.leader is None, harness.timeline.now + 10)
@@ -514,4 +520,4 @@ def test_one_address_that_is_another_groups_is_not_held_against_a_member() -> No
     for name in others:
         harness.start(name)
     assert harness.run_until(lambda: replica.core.leader is not None, harness.timeline.now + 10)
-    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "it is over"
+    assert (replica.refusals.reason, replica.refusals.from_other_groups) == ("", {}), "the rejections were not cleared"

@@ -94,7 +94,7 @@ def test_a_leader_sends_each_heartbeat_to_all_followers() -> None:
 
 
 def test_a_follower_campaigns_for_the_next_term_after_a_timeout() -> None:
-    """5.2 (asking first whether it could win: dissertation 9.6)"""
+    """5.2, with the pre-vote of dissertation 9.6."""
     member = Member("a", "abc")
     asked = messages(member.time_out(), VoteRequest)
     assert [(request.term, request.pre) for request in asked] == [(1, True), (1, True)]
@@ -133,7 +133,7 @@ def test_a_candidate_without_a_result_campaigns_again_in_a_newer_term() -> None:
     ],
 )
 def test_a_majority_of_votes_makes_a_leader(members: str, votes: str, role: str) -> None:
-    """5.2. Small letters grant, capitals refuse."""
+    """5.2. Lower-case letters grant the vote, and upper-case letters refuse it."""
     member = Member("a", members)
     member.time_out()
     for peer in member.core.others:
@@ -192,7 +192,7 @@ def test_a_candidate_draws_its_election_timeout_at_random() -> None:
 
 
 def _clashes(seeds: int, prepare: Callable[[Member], object]) -> int:
-    """In how many of so many groups of five the two first timeouts come within a heartbeat third of each other."""
+    """Return in how many of `seeds` groups of five the first two election timeouts are within 50 ms of each other."""
     clashes = 0
     for seed in range(seeds):
         members = [Member(name, FIVE, seed=seed) for name in FIVE]
@@ -226,7 +226,7 @@ def test_a_leader_appends_a_proposal_and_sends_it_to_all_at_once() -> None:
     assert list(leader.disk.batches[-1].payloads()) == [b"x"]
 
 
-def test_what_a_majority_holds_is_committed_applied_and_made_known() -> None:
+def test_an_entry_on_a_majority_is_committed_applied_and_announced() -> None:
     """5.3"""
     leader = Member("a", "abc", RaftSettings(commit_pause=0.0)).lead()
     leader.propose("x")
@@ -274,7 +274,7 @@ def test_a_commit_covers_all_earlier_entries_of_any_leader(terms: tuple[int, ...
 @pytest.mark.parametrize(
     ("commit", "applied"), [(1, ["u"]), (2, ["u", "v"]), (3, ["u", "v", "w"]), (9, ["u", "v", "w"])]
 )
-def test_a_follower_applies_in_order_what_it_learns_is_committed(commit: int, applied: list[str]) -> None:
+def test_a_follower_applies_committed_entries_in_order(commit: int, applied: list[str]) -> None:
     """5.3"""
     follower = Member("a", "abc")
     follower.receive("b", Append(1, 0, 0, commit, 1, [batch(1, 1, "u"), batch(1, 2, "v"), batch(1, 3, "w")]))
@@ -292,7 +292,9 @@ def test_a_follower_applies_in_order_what_it_learns_is_committed(commit: int, ap
         (3, 2, AppendResponse(2, False, 3, 5, 2, 2)),
     ],
 )
-def test_a_follower_refuses_what_does_not_follow_on_from_its_log(index: int, term: int, answer: AppendResponse) -> None:
+def test_a_follower_refuses_an_append_that_does_not_match_its_log(
+    index: int, term: int, answer: AppendResponse
+) -> None:
     """5.3"""
     follower = with_log(1, 2)
     assert message(follower.receive("b", Append(2, index, term, 0, 5)), AppendResponse) == answer
@@ -307,7 +309,7 @@ def test_a_follower_refuses_what_does_not_follow_on_from_its_log(index: int, ter
         ((0, 0), [batch(3, 1, "n")], [3], [1]),
     ],
 )
-def test_a_follower_gives_up_what_conflicts_and_appends_what_is_new(
+def test_a_follower_drops_conflicting_entries_and_appends_new_ones(
     previous: tuple[int, int], entries: list[Batch], log: list[int], written: list[int]
 ) -> None:
     """5.3"""

@@ -49,7 +49,7 @@ def test_pitfall_02_a_vote_is_not_sent_before_it_is_on_disk() -> None:
     voter = Member("a", "abc")
     voter.hold_disk = True
     assert voter.receive("b", VoteRequest(1, 0, 0)) == []
-    # Nor does anything else leave that a restart would not remember.
+    # No other message is sent either, if it depends on state that a restart would lose.
     assert voter.receive("b", VoteRequest(1, 0, 0)) == []
     answers = messages(voter.sync(), VoteResponse)
     assert answers == [VoteResponse(1, True), VoteResponse(1, True)]
@@ -137,7 +137,7 @@ def test_pitfall_08_a_voter_with_a_leader_rejects_votes_and_keeps_its_term(pre: 
     voter.wait(1.0)
     assert message(voter.receive("c", VoteRequest(term, 9, term, pre=pre)), VoteResponse) == VoteResponse(1, False, pre)
     assert (voter.core.term, voter.core.leader, voter.core.vote) == (1, "b", "")
-    # Nor does a preference for itself make it stand while there is a leader.
+    # Nor does a higher priority make it campaign while it has a leader.
     assert voter.core.election.due > voter.now
 
 
@@ -151,7 +151,7 @@ def test_pitfall_08_a_leader_without_a_quorum_steps_down() -> None:
     assert cluster.leader().core.term == 2
 
 
-def test_pitfall_08_a_preference_does_not_disturb_a_leader() -> None:
+def test_pitfall_08_a_higher_priority_does_not_disturb_a_leader() -> None:
     member = Member("a", "abc", RaftSettings(priority=5))
     member.receive("b", Heartbeat(3, 0, 1))
     # "c" missed an election; it asks for the term that "b" leads.
@@ -210,7 +210,7 @@ def test_pitfall_09_a_refused_pre_candidate_takes_on_the_newer_term() -> None:
     assert member.core.role == PRE_CANDIDATE
 
 
-def test_pitfall_09_late_answers_to_a_pre_vote_are_no_votes() -> None:
+def test_pitfall_09_late_pre_vote_responses_do_not_count_as_votes() -> None:
     member = Member("a", "abcde")
     member.time_out()
     for peer in "bc":
@@ -244,9 +244,9 @@ def test_pitfall_11_the_same_candidate_is_granted_again() -> None:
     assert message(again.receive("b", VoteRequest(1, 0, 0)), VoteResponse).granted
 
 
-def test_pitfall_12_a_learner_votes_when_asked_and_does_not_ask() -> None:
+def test_pitfall_12_a_learner_votes_but_never_campaigns() -> None:
     member = Member("a", "abc")
-    # Committed: until then it might have to lead once more, see test_review_members.
+    # The entry is committed. Before that, a demoted voter may still have to campaign: see test_membership_regressions.
     member.receive("b", Append(1, 0, 0, 1, 1, [membership_batch(1, 1, membership_with("a"))]))
     assert voters(member) == "bc"
     assert member.time_out() == []

@@ -60,7 +60,7 @@ def test_pitfall_31_only_an_answer_to_a_later_round_confirms_a_read() -> None:
         assert leader.reads == {}
     leader.receive("b", HeartbeatResponse(1, before + 1, 1))
     assert leader.reads == {1: 1}
-    # The same answer, repeated, confirms nothing that was asked after.
+    # A duplicate response does not confirm a later read.
     leader.read(2)
     leader.receive("b", HeartbeatResponse(1, before + 1, 1))
     assert leader.reads == {1: 1}
@@ -112,13 +112,13 @@ def test_pitfall_32_after_a_failed_transfer_the_lease_waits_for_a_new_entry_to_c
     assert leader.core.leading.transfer_state is None
     for _ in range(40):
         answer_heartbeat(leader)
-    # Nobody holds the new entry: whoever gets the message late can still be elected by the others.
+    # No follower has the new entry, so a target that receives TimeoutNow late could still be elected.
     assert leader.core.commit < leader.core.log.last_index
     assert leader.core.lease_until() < leader.now
     leader.acknowledged_by("b", "c")
     answer_heartbeat(leader)
     assert leader.core.lease_until() > leader.now
-    # And the late message is void for whoever holds it.
+    # A target that has the new entry refuses the late TimeoutNow.
     target = Member("b", "abc", LEASES, disk=Disk(hard_state=HardState(1), batches=list(leader.disk.batches)))
     target.receive("a", Heartbeat(1, 0, 1))
     assert message(target.receive("a", told), TransferRefused).term == 1
@@ -146,7 +146,7 @@ def test_pitfall_33_a_lease_counts_from_when_the_round_was_sent() -> None:
         leader.receive(peer, HeartbeatResponse(1, newest, 1))
     promised = leader.core.settings.election_timeout[0]
     assert sent_at < leader.core.lease_until() < sent_at + promised
-    # Shorter than the promise by what two clocks may drift apart.
+    # The lease is shorter than the followers' promise by the maximum clock drift.
     assert leader.core.lease_until() <= sent_at + promised * (1 - leader.core.settings.clock_drift)
 
 
@@ -165,7 +165,7 @@ def test_pitfall_33_a_voter_grants_no_vote_during_a_lease(term: int) -> None:
     voter = Member("a", "abc", LEASES)
     voter.wait(5.0)
     voter.receive("b", Heartbeat(1, 0, 1))
-    # It learns of term 2 (an answer to a pre-vote of its own, long under way); "b" may still hold its lease.
+    # A late response to its own pre-vote moves it to term 2, but "b" may still have its lease.
     voter.receive("c", VoteResponse(2, False, pre=True))
     assert (voter.core.term, voter.core.leader) == (2, None)
     voter.wait(1.4)
@@ -184,16 +184,16 @@ def test_pitfall_33_a_promise_made_before_a_restart_is_kept() -> None:
 
 
 def test_pitfall_33_the_last_member_honours_the_lease_of_a_removed_leader() -> None:
-    """Its leader may not know yet that this member has the entry by which it is no member any more."""
+    """The removed leader may not know yet that this member has the entry that removes it."""
     alone = membership_of({"a": "ipc://a"})
     disk = Disk(hard_state=HardState(1, "b"), batches=[membership_batch(1, 1, alone)])
     voter = Member("a", "ab", LEASES, disk=disk, now=100.0)
     assert voter.core.voters == ("a",)
     assert voter.core.deadline() >= 100.0 + LEASES.election_timeout[0]
-    assert Member("a", "a", LEASES, now=100.0).core.deadline() <= 100.0, "nobody else ever led this group"
+    assert Member("a", "a", LEASES, now=100.0).core.deadline() <= 100.0, "no other member ever led this group"
 
 
-def test_pitfall_33_even_proof_that_the_leader_is_gone_waits_its_lease_out() -> None:
+def test_pitfall_33_a_voter_waits_for_the_lease_even_if_the_leader_is_known_to_be_dead() -> None:
     voter = Member("a", "abc", LEASES)
     voter.receive("b", Heartbeat(1, 0, 1))
     voter.wait(0.2)
@@ -207,13 +207,13 @@ def test_pitfall_34_a_lease_is_checked_when_it_is_used() -> None:
     leader = with_lease()
     leader.read(1)
     assert leader.reads == {1: 1}
-    # The process stood still; no timer has told it so yet.
+    # The process was paused, and no timer has fired since.
     leader.now += 1.6
     leader.read(2)
     assert leader.reads == {1: 1}
 
 
-def test_pitfall_35_a_transfer_waits_until_the_target_holds_all_and_takes_no_more_entries() -> None:
+def test_pitfall_35_a_transfer_waits_for_the_target_to_catch_up_and_blocks_proposals() -> None:
     leader = Member("a", "abc").lead()
     index = leader.propose("x")
     assert leader.core.transfer_leadership(leader.now, "b") == ""
@@ -235,12 +235,12 @@ def test_pitfall_35_the_leader_itself_appends_nothing_while_handing_over() -> No
     index = leader.propose("x")
     leader.receive("c", AppendResponse(1, False, 0, 1))
     leader.core.transfer_leadership(leader.now, "b")
-    # The commit of "x" would be the moment to write down who "c" is.
+    # Committing "x" would normally make the leader append the incarnation of "c".
     leader.receive("b", AppendResponse(1, True, index, 1))
     assert leader.core.log.last_index == index
 
 
-def test_pitfall_35_the_target_campaigns_at_once_and_stickiness_yields() -> None:
+def test_pitfall_35_the_target_campaigns_immediately_and_voters_ignore_their_current_leader() -> None:
     target = Member("b", "abc")
     target.receive("a", Append(1, 0, 0, 1, 1, [batch(1, 1, "x")]))
     asked = messages(target.receive("a", TimeoutNow(1, 1)), VoteRequest)
@@ -265,8 +265,8 @@ def test_pitfall_35_the_leader_resumes_if_the_target_refuses() -> None:
     assert leader.propose("y") > 0
 
 
-def test_who_did_not_take_over_is_asked_again_last() -> None:
-    """One that prefers never to lead would else be the best target for ever, and its leader could not be replaced."""
+def test_a_target_that_refused_a_transfer_is_tried_last() -> None:
+    """Otherwise a member that never wants to lead would always be chosen, and the leader could not be replaced."""
     leader = Member("a", "abc").lead()
     targets = []
     for _ in range(3):

@@ -56,7 +56,7 @@ def test_pitfall_14_an_acknowledgement_covers_what_the_message_proved_and_no_mor
     assert member.core.commit == 2
 
 
-def test_pitfall_15_a_conflicting_tail_goes_before_the_new_entries_come() -> None:
+def test_pitfall_15_a_conflicting_tail_is_truncated_before_new_entries_are_appended() -> None:
     member = started(1, 1, 1, 1)
     member.hold_disk = True
     member.receive("b", Append(2, 1, 1, 0, 1, [batch(2, 2, "new")]))
@@ -81,7 +81,7 @@ def test_pitfall_16_an_answer_from_an_older_term_counts_for_nothing() -> None:
     assert leader.core.leading.progress["b"].match == 0
 
 
-def test_pitfall_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term() -> None:
+def test_pitfall_16_an_acknowledgement_waiting_for_the_disk_is_dropped_in_a_new_term() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x")]))
@@ -90,8 +90,8 @@ def test_pitfall_16_an_acknowledgement_waiting_for_the_disk_dies_with_its_term()
     assert [(answer.term, answer.index) for answer in answers] == [(2, 1)]
 
 
-def test_pitfall_17_a_heartbeat_commits_nothing_the_follower_was_not_seen_to_hold() -> None:
-    # A member that lost its disk, or whose log is another's, believes none of it.
+def test_pitfall_17_a_heartbeat_commits_only_entries_verified_in_this_term() -> None:
+    # A member that lost its disk, or whose log is from another leader, commits nothing.
     for member in (Member("b", "abc"), started(1, 1, 1)):
         member.receive("c", Heartbeat(3, 3, 1))
         assert (member.core.commit, member.applied) == (0, [])
@@ -172,7 +172,7 @@ def test_pitfall_20_a_lost_acknowledgement_is_asked_for_again(members: str) -> N
     assert cluster["b"].core.log.last_index == last
 
 
-def test_pitfall_20_a_slow_disk_is_not_asked_again_and_again() -> None:
+def test_pitfall_20_appends_to_a_slow_disk_are_not_resent_repeatedly() -> None:
     leader = Member("a", "abc").lead()
     index = leader.propose("x")
     leader.outbox.clear()
@@ -187,7 +187,7 @@ def test_pitfall_20_a_slow_disk_is_not_asked_again_and_again() -> None:
     assert message(leader.outbox, Append) == Append(1, index, 1, 1, leader.core.leading.rounds.newest)
 
 
-def test_pitfall_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_new() -> None:
+def test_pitfall_21_a_late_sync_notification_does_not_lower_the_persisted_index() -> None:
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     for text in "xyz":
@@ -201,7 +201,7 @@ def test_pitfall_21_the_disk_answers_in_order_and_an_old_answer_proves_nothing_n
     assert leader.core.log.persisted == 4
 
 
-def test_pitfall_21_a_sync_begun_before_a_truncation_proves_nothing_about_what_came_after() -> None:
+def test_pitfall_21_a_sync_started_before_a_truncation_does_not_cover_later_entries() -> None:
     member = Member("a", "abc")
     member.hold_disk = True
     member.receive("b", Append(1, 0, 0, 0, 1, [batch(1, 1, "x"), batch(1, 2, "y")]))
@@ -223,7 +223,7 @@ def test_pitfall_22_a_membership_is_not_changed_on_top_of_an_uncommitted_one() -
     leader = Member("a", "abc", disk=Disk(hard_state=HardState(1), batches=[unsure]))
     leader.stand()
     assert leader.core.role == LEADER
-    # What it has learned of the members must wait, although it would like to write it down.
+    # The leader has new incarnations to record, but must wait for the earlier membership to commit.
     assert [one.kind for one in leader.core.log.between(1, leader.core.log.last_index)] == [MEMBERSHIP, NOOP]
     leader.receive("b", AppendResponse(2, True, 1, 1))
     assert leader.core.log.last_index == 2
@@ -242,7 +242,7 @@ def test_pitfall_23_a_membership_takes_effect_when_it_is_appended() -> None:
     assert [(change.index, change.committed) for change in member.all(MembershipChange)] == [(1, False), (1, True)]
 
 
-def test_pitfall_24_a_restart_goes_by_the_newest_membership_in_the_log() -> None:
+def test_pitfall_24_a_restart_uses_the_newest_membership_in_the_log() -> None:
     member = Member("a", "abc")
     member.receive("b", Append(1, 0, 0, 0, 1, [membership_batch(1, 1, membership_with("c"))]))
     again = Member("a", "abc", disk=member.disk)

@@ -109,7 +109,7 @@ def test_pitfall_45_a_leader_whose_disk_stalls_steps_down_if_no_member_takes_ove
 
 
 def test_a_disk_that_waits_for_a_busy_host_has_not_stalled() -> None:
-    """Every thread waits for the interpreter then, also the one that syncs."""
+    """When the application holds the GIL, every thread is delayed, including the one that syncs."""
     leader = Member("a", "abc").lead()
     leader.hold_disk = True
     index = leader.propose("x")
@@ -190,7 +190,7 @@ def test_pitfall_46_a_member_that_lost_its_disk_neither_votes_nor_acknowledges()
     asker.receive("b", VoteResponse(2, True, pre=True), incarnation=999)
     assert asker.core.role == PRE_CANDIDATE
     voter = Member("c", "abc", disk=cluster["c"].disk)
-    # What lost its disk has no log to show; what has one was given it by the group, as somebody's successor.
+    # A member that lost its disk has an empty log. A new incarnation with a log got it from the group, as a successor.
     assert messages(voter.receive("b", VoteRequest(9, 0, 0), incarnation=999), VoteResponse) == []
     assert voter.core.term == 1
 
@@ -302,7 +302,7 @@ def test_pitfall_53_a_chunk_being_stored_causes_no_wakeups() -> None:
     core.tick(follower.now + 1.0)
     assert core.deadline() > follower.now + 1.0
     assert core.take() == []
-    # A piece that could not be kept ends the pull; the leader will offer again.
+    # A chunk that cannot be stored ends the pull. The leader will offer the snapshot again.
     core.snapshot_failed(follower.now + 1.0, leader.core.snapshot.index)
     assert core.pull is None
 
@@ -328,7 +328,7 @@ def test_pitfall_53_a_log_that_catches_up_ends_the_pull() -> None:
     assert follower.core.pull is not None
     follower.receive("c", Append(2, 0, 0, 99, 1, [*leader.disk.batches, batch(2, 8)]))
     assert follower.core.pull is None
-    # Nothing keeps it from standing any more.
+    # The pull no longer prevents it from campaigning.
     assert messages(follower.time_out(), VoteRequest) != []
 
 
@@ -383,7 +383,7 @@ def test_pitfall_53_a_slow_pull_continues_while_its_snapshot_is_kept() -> None:
     leader.propose("more")
     leader.acknowledged_by("c")
     second = leader.snapshot()
-    # Asked for a piece, or offering again after a silence, the leader stays with what is being pulled.
+    # The leader stays with the snapshot that is being pulled, both for chunks and when it repeats its offer.
     piece = leader.receive("a", SnapshotPull(1, first.index, 0))
     assert message(piece, SnapshotChunk, to="a").index == first.index
     offers = messages(leader.wait(1.0), SnapshotOffer, to="a")
@@ -437,7 +437,7 @@ def test_pitfall_54_forwarded_proposals_are_taken_in_order_and_once() -> None:
     assert put(1, 2).expected == 3
     assert put(0, 4) == ProposeResponse(1, 1, 4, True)
     assert [list(one.payloads()) for one in leader.core.log.between(2, 5)] == [[b"u", b"v"], [b"w"], [b"x"]]
-    # A member that started anew counts anew.
+    # A restarted member uses a new stream, which is numbered from 0.
     assert put(0, 1, stream=2).expected == 1
     assert leader.core.log.last_index == 6
     assert message(Member("a", "abc").receive("b", Propose(0, 1, 0, entries)), ProposeResponse).expected == 0

@@ -18,7 +18,7 @@ def group(*unwilling: str) -> Cluster:
 
 
 @pytest.mark.parametrize("hurried", [False, True])
-def test_an_entry_that_only_it_and_the_lost_leader_had_comes_back(hurried: bool) -> None:
+def test_it_leads_to_restore_an_entry_that_only_it_and_the_dead_leader_had(hurried: bool) -> None:
     cluster = group("a")
     cluster.elect("c")
     cluster.partition("b")
@@ -39,7 +39,7 @@ def test_an_entry_that_only_it_and_the_lost_leader_had_comes_back(hurried: bool)
             break
     assert led == {"a", "b"}
     cluster.run(2.0)
-    assert cluster.leader() is cluster["b"], "it led on though another could"
+    assert cluster.leader() is cluster["b"], "it kept leading although another member could"
 
 
 def test_it_remains_leader_if_no_member_takes_over() -> None:
@@ -50,18 +50,18 @@ def test_it_remains_leader_if_no_member_takes_over() -> None:
     cluster.settle()
     cluster.crash("c")
     cluster.heal()
-    # It stands at once, and so makes "a" stand; then it would rather not lead either.
+    # "b" campaigns now, which makes "a" campaign. Then "b" gets a negative priority too.
     cluster.now = cluster["b"].core.election.due
     cluster["b"].core.tick(cluster.now)
     cluster["b"].core.settings = cluster["a"].core.settings
     cluster.run(20.0)
     assert cluster.leader() is cluster["a"]
-    assert cluster["a"].propose("more"), "it is still asking the other one"
+    assert cluster["a"].propose("more"), "the leader is still trying to transfer"
     cluster.settle()
     assert cluster["b"].core.log.last_index == cluster["a"].core.commit
 
 
-def test_it_does_not_stand_while_others_have_all_it_has() -> None:
+def test_it_does_not_campaign_while_others_have_all_its_entries() -> None:
     cluster = group("a")
     cluster.elect("c")
     cluster["c"].propose("kept")
@@ -74,7 +74,7 @@ def test_it_does_not_stand_while_others_have_all_it_has() -> None:
 
 
 def test_it_does_not_hand_over_to_a_lagging_member() -> None:
-    """Nothing was written meanwhile, up to three times."""
+    """A transfer blocks writes, and one to a lagging member used to block them up to three times."""
     cluster = group()
     leader = cluster.elect("a")
     cluster["c"].hold_disk = True
@@ -82,7 +82,7 @@ def test_it_does_not_hand_over_to_a_lagging_member() -> None:
         leader.propose(str(number))
         cluster.settle()
     leader.core.settings = replace(cluster.settings, priority=-1)
-    # That one would rather not lead either.
+    # "b" has declined a transfer, so only the lagging "c" is left.
     leader.core.leading.progress["b"].declined = 1
     for _ in range(20):
         cluster.run(0.05)

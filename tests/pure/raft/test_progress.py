@@ -15,7 +15,7 @@ def replicating(match: int = 5) -> Progress:
     return progress
 
 
-def test_a_probe_goes_alone() -> None:
+def test_only_one_probe_is_in_flight() -> None:
     progress = Progress(6, 0.0)
     assert progress.state == PROBE
     assert progress.may_send(64, 1000)
@@ -39,14 +39,14 @@ def test_appends_are_sent_ahead_up_to_a_number_of_bytes() -> None:
     progress = replicating()
     progress.sent(6, 600, 1)
     assert progress.may_send(64, 1000)
-    # What is larger than the window still goes, once.
+    # An append that exceeds the remaining window is still sent, but nothing after it.
     progress.sent(7, 600, 1)
     assert not progress.may_send(64, 1000)
     progress.acked(7)
     assert (progress.inflight_bytes, progress.may_send(64, 1000)) == (0, True)
 
 
-def test_an_acknowledgement_covers_all_before_it_and_never_takes_back() -> None:
+def test_an_acknowledgement_is_cumulative_and_never_lowers_the_match() -> None:
     progress = replicating()
     for last in (6, 8, 9):
         progress.sent(last, 10, 1)
@@ -54,21 +54,21 @@ def test_an_acknowledgement_covers_all_before_it_and_never_takes_back() -> None:
     assert (progress.match, [last for last, _, _ in progress.inflight]) == (8, [9])
     assert not progress.acked(6)
     assert progress.match == 8
-    # One that overtook us, from an earlier life of the pipeline.
+    # A late acknowledgement of an append from before the last reset may be ahead of `next`.
     assert progress.acked(12)
     assert (progress.match, progress.next) == (12, 13)
 
 
-def test_what_a_later_answer_has_not_seen_is_lost() -> None:
+def test_an_append_is_lost_if_a_later_round_does_not_report_it() -> None:
     progress = replicating(5)
     progress.sent(6, 10, 1)
-    assert not progress.lost_since(1, 5), "it may still be on its way"
+    assert not progress.lost_since(1, 5), "the append may still be in flight"
     assert progress.lost_since(2, 5)
-    assert not progress.lost_since(2, 6), "it arrived; its answer waits for the disk"
+    assert not progress.lost_since(2, 6), "the append arrived, and its response waits for the disk"
     assert progress.lost_since(1, 4), "the follower no longer knows what it acknowledged"
 
 
-def test_going_back_to_probing_forgets_what_was_on_its_way() -> None:
+def test_returning_to_probing_clears_the_appends_in_flight() -> None:
     progress = replicating(5)
     progress.sent(6, 10, 1)
     progress.become_probe(2)

@@ -17,7 +17,7 @@ matches = st.dictionaries(st.sampled_from(NAMES), st.integers(0, 20), min_size=1
 
 
 def some_majority(voters: tuple[str, ...], holders: set[str]) -> bool:
-    """Is there a set of more than half of the voters, all of them holders? Tries them all."""
+    """Return whether `holders` includes a majority of the voters, by trying every subset."""
     return any(
         2 * size > len(voters) and set(chosen) <= holders
         for size in range(1, len(voters) + 1)
@@ -45,12 +45,12 @@ def test_a_majority_is_more_than_half(count: int, quorum: int) -> None:
 
 
 @given(held=matches)
-def test_two_opinions_on_what_a_quorum_holds(held: dict[str, int]) -> None:
+def test_held_by_quorum_matches_the_reference(held: dict[str, int]) -> None:
     voters = tuple(held)
     assert held_by_quorum(voters, held.__getitem__) == dumb_commit(voters, held)
 
 
-def test_two_opinions_on_many_random_groups() -> None:
+def test_random_groups_match_the_reference() -> None:
     rng = random.Random(18)
     for _ in range(5000):
         voters = tuple(NAMES[: rng.randint(1, 7)])
@@ -88,7 +88,7 @@ def test_an_election_is_won_lost_or_open(
     refused -= granted
     result = vote_result(voters, granted, refused)
     assert result == dumb_vote(voters, set(granted), set(refused))
-    # Strangers' votes change nothing.
+    # Votes from non-voters change nothing.
     assert result == vote_result(voters, granted & set(voters), refused & set(voters))
     if result == PENDING:
         assert vote_result(voters, granted | (set(voters) - refused), refused) == WON

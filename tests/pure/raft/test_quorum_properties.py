@@ -30,8 +30,8 @@ def quorums(voters: str) -> list[tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("count", range(1, 6))
-def test_what_any_quorum_holds(count: int) -> None:
-    """Every group of up to five, every assignment of four values: the best that the worst of a quorum has."""
+def test_held_by_quorum_matches_every_small_case(count: int) -> None:
+    """For groups of up to five and four values each, the result is the highest minimum of any quorum."""
     voters = NAMES[:count]
     sets = quorums(voters)
     assert min(map(len, sets)) == majority(count)
@@ -62,7 +62,7 @@ def test_every_ballot(count: int) -> None:
 
 @pytest.mark.parametrize("count", range(1, 6))
 def test_two_candidates_never_both_win(count: int) -> None:
-    """One vote each: whoever voted for one has refused the other."""
+    """Each voter has one vote, so a vote for one candidate is a refusal of the other."""
     voters = NAMES[:count]
     for ballot in product("xy-", repeat=count):
         votes = {who: {name for name, vote in zip(voters, ballot, strict=True) if vote == who} for who in "xy"}
@@ -77,7 +77,7 @@ times = st.floats(allow_nan=False) | st.sampled_from([-math.inf, math.inf, 0.0, 
 @PROPERTIES
 @given(values=st.lists(times, min_size=1, max_size=5))
 def test_times_are_ordered_like_indexes(values: list[float]) -> None:
-    """A member never heard of is minus infinity away; nobody's order of asking matters."""
+    """Times may be infinite, as for a member that never responded. The order of the voters does not matter."""
     held = dict(zip(NAMES, values, strict=False))
     voters = "".join(held)
     expected = max(min(held[name] for name in chosen) for chosen in quorums(voters))

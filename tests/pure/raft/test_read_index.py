@@ -1,4 +1,4 @@
-"""Rounds, and the reads that wait for them."""
+"""Heartbeat rounds, and the linearizable reads that wait for them."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ def test_rounds_rise_and_remember_when_they_were_sent() -> None:
     assert rounds.newest == 3
 
 
-def test_however_many_rounds_are_begun_an_old_one_still_proves_something() -> None:
+def test_old_rounds_keep_a_conservative_send_time() -> None:
     rounds = Rounds()
     for number in range(100_000):
         rounds.begin(number / 1000)
     for number in range(1, 100_001, 77):
         sent_at = rounds.sent_at(number)
-        # Never later than it was sent: that would make a lease too long.
+        # The time must never be later than the real one, because that would extend a lease.
         assert sent_at is not None
         assert sent_at <= (number - 1) / 1000
-    # What is under way is known closely: the last second to a few milliseconds.
+    # Recent rounds are precise: those of the last second to within 20 ms.
     assert all((number - 1) / 1000 - (rounds.sent_at(number) or 0) < 0.02 for number in range(99_000, 100_001))
 
 
-def test_reads_ride_on_the_next_round_and_see_what_was_committed_then() -> None:
+def test_reads_wait_for_the_next_round_and_get_its_commit_index() -> None:
     reads = PendingReads()
     reads.add(1, parked=False)
     reads.assign_round(5, 10)
@@ -79,7 +79,7 @@ def test_a_followers_reads_share_a_query_and_retry_it_when_overdue() -> None:
     assert forwarded.answered(0) == []
     assert forwarded.answered(1) == [1, 2]
     assert forwarded.answered(1) == []
-    # Of a life before this one: it began from another number, and was about other reads.
+    # A response to a request from before a restart has an unknown number, and confirms no read.
     assert forwarded.answered(3) == []
     forwarded.add(4)
     assert sorted(forwarded.drop()) == [3, 4]

@@ -45,7 +45,7 @@ HAPPENS: dict[tuple[str, str], Callable[[Member], object]] = {
 }
 
 
-def test_every_allowed_change_has_a_way_to_happen() -> None:
+def test_every_allowed_transition_has_a_test_case() -> None:
     assert set(HAPPENS) == {(before, after) for before, afters in ALLOWED.items() for after in afters}
 
 
@@ -75,7 +75,7 @@ def test_any_other_change_is_a_bug(before: str, after: str) -> None:
         become[after]()
 
 
-def test_a_lone_member_leads_without_asking_anybody() -> None:
+def test_a_single_member_leads_without_sending_messages() -> None:
     member = Member("a", "a")
     assert member.core.deadline() <= member.now
     assert member.wait(0.0) == []

@@ -24,12 +24,12 @@ SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 
 
 class Stage:
-    """Does what a scenario says, and keeps what there is to show for it."""
+    """Runs the commands of a scenario, and collects their output."""
 
     def __init__(self) -> None:
         self.cluster = Cluster("a")
         self.shown: list[str] = []
-        #: While time runs, the heartbeats of a healthy group are not worth showing.
+        #: While `run` advances the time, routine heartbeats are left out of the trace.
         self.hide_heartbeats = False
         self.commands: dict[str, Callable[..., None]] = {
             "members": self.members,
@@ -71,7 +71,10 @@ class Stage:
         return member
 
     def members(self, arguments: list[str], logs: tuple[str, ...]) -> None:
-        """`members a b c max_inflight_messages=2`, then "a: 1 1 2" for who starts with entries of these terms."""
+        """Create the group, as in `members a b c max_inflight_messages=2`.
+
+        Each following line, such as "a: 1 1 2", gives the terms of a member's initial entries.
+        """
         names = [argument for argument in arguments if "=" not in argument]
         knobs = dict(argument.split("=") for argument in arguments if "=" in argument)
         values: dict[str, Any] = {name: int(value) for name, value in knobs.items()}
@@ -104,12 +107,12 @@ class Stage:
             self.shown += [f"  {peer}: {describe_progress(progress)}" for peer, progress in followers.items()]
 
     def elect(self, name: str) -> None:
-        """The usual beginning, which `election.txt` shows once."""
+        """Elect `name` without showing the messages. `election.txt` shows them once."""
         self.cluster.elect(name)
         self.shown = [describe_core(self.cluster[name].core)]
 
     def campaign(self, name: str) -> None:
-        """Its election timeout passes; for the others, no time does."""
+        """Fire the election timeout of `name`, but no timer of the other members."""
         member = self.cluster[name]
         self.cluster.now = max(self.cluster.now, member.core.election.due)
         self.member(name).wait(0.0)
@@ -128,7 +131,7 @@ class Stage:
             self.cluster.deliver()
 
     def drop(self, sender: str, to: str) -> None:
-        """Lose what `sender` has on its way to `to`."""
+        """Drop the messages in flight from `sender` to `to`."""
         self.cluster.collect()
         for passing in list(self.cluster.network):
             if (passing[0], passing[1].to) == (sender, to):

@@ -26,7 +26,7 @@ from coord._consensus.raft.settings import RaftSettings
 from coord._consensus.raft.snapshot_transfer import wanted
 from support.raft_cluster import Cluster, Disk, Member, batch, incarnation_of, message, messages
 
-#: Of a snapshot in these tests, unless it says otherwise: three pieces of 8 bytes, and 4 more.
+#: The default snapshot size in these tests: three chunks of 8 bytes, and 4 more bytes.
 META_SIZE = 28
 
 
@@ -37,7 +37,7 @@ def meta_of(member: Member, index: int = 3, size: int = META_SIZE) -> SnapshotMe
 def offered(
     members: str = "abcd", settings: RaftSettings | None = None, *, term: int = 1
 ) -> tuple[Member, SnapshotMeta, Send]:
-    """Member "a", far behind, was offered a snapshot by "b"; what it asked for."""
+    """Return a lagging member "a", the snapshot that "b" has offered it, and its first pull."""
     member = Member("a", members, settings)
     meta = meta_of(member)
     (asked,) = member.receive("b", SnapshotOffer(term, 1, meta))
@@ -54,7 +54,10 @@ def pulls(sends: list[Send]) -> list[tuple[str, int]]:
 
 
 def behind(cluster: Cluster, name: str = "c", *, everywhere: bool = True) -> Member:
-    """All but `name` have a snapshot of what it missed, or the leader alone; the leader's log no longer has it."""
+    """Make `name` lag behind the leader's compacted log, and return the leader.
+
+    All other members take snapshots, or only the leader if `everywhere` is false.
+    """
     leader = cluster.elect("a")
     cluster.partition(name)
     for text in "uv":
@@ -69,12 +72,12 @@ def behind(cluster: Cluster, name: str = "c", *, everywhere: bool = True) -> Mem
 
 
 def served(cluster: Cluster) -> dict[str, int]:
-    """How many pieces each member handed out."""
+    """Return how many chunks each member has sent."""
     return {name: len(member.all(SendSnapshot)) for name, member in cluster.members.items()}
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# From whom.
+# The choice of source.
 
 
 def test_a_snapshot_comes_from_a_member_that_does_not_lead() -> None:
@@ -88,7 +91,7 @@ def test_a_snapshot_comes_from_a_member_that_does_not_lead() -> None:
     assert served(cluster)["b"] > 5
 
 
-def test_who_has_it_not_says_so_and_the_leader_is_asked_at_once() -> None:
+def test_the_leader_is_asked_immediately_after_the_others_report_no_snapshot() -> None:
     cluster = Cluster("a", "b", "c", "d")
     leader = behind(cluster, everywhere=False)
     heard: list[tuple[float, str, object]] = []
@@ -99,14 +102,14 @@ def test_who_has_it_not_says_so_and_the_leader_is_asked_at_once() -> None:
     refusals = [(now, sender) for now, sender, what in heard if isinstance(what, SnapshotChunk) and not what.data]
     assert sorted(sender for _, sender in refusals) == ["b", "d"], "each is asked once, and answers"
     pieces = [now for now, sender, what in heard if isinstance(what, SnapshotChunk) and what.data]
-    assert pieces[0] == refusals[0][0] == refusals[1][0], "no time passes between"
+    assert pieces[0] == refusals[0][0] == refusals[1][0], "the leader was not asked immediately"
     assert set(served(cluster)) - {name for name, count in served(cluster).items() if not count} == {"a"}
 
 
 def test_a_pull_resumes_from_the_next_member_if_its_source_is_silent() -> None:
     member, _, asked = offered()
     (again,) = pulls(member.receive(asked.to, chunk(0)))
-    assert again == (asked.to, 8), "it stays with whom it began"
+    assert again == (asked.to, 8), "the pull must stay with its first source"
     other = ({"c", "d"} - {asked.to}).pop()
     assert pulls(member.wait(0.3)) == [(other, 8)]
     assert pulls(member.wait(0.3)) == [("b", 8)], "then the leader"
@@ -114,7 +117,7 @@ def test_a_pull_resumes_from_the_next_member_if_its_source_is_silent() -> None:
     assert pulls(member.receive("b", chunk(8))) == [("b", 16)]
 
 
-def test_a_late_piece_is_as_good_as_one_in_time() -> None:
+def test_a_late_chunk_is_accepted() -> None:
     member, _, asked = offered()
     member.wait(0.3)
     member.receive(asked.to, chunk(0))
@@ -129,8 +132,8 @@ def test_a_member_whose_process_is_gone_is_not_asked() -> None:
         assert asked.to == ({"c", "d"} - {gone}).pop()
 
 
-def test_any_member_answers_in_whatever_term_it_is() -> None:
-    """What is committed is the same in every term, and the bytes are checked. It costs neither side its own term."""
+def test_any_member_serves_chunks_regardless_of_terms() -> None:
+    """Committed state is the same in every term, and the bytes are checked. Neither side changes its term."""
     cluster = Cluster("a", "b", "c")
     behind(cluster)
     giver = cluster["b"]
@@ -154,7 +157,7 @@ def test_an_unknown_peer_gets_nothing() -> None:
     sent = cluster["b"].receive("z", SnapshotPull(1, meta.index, 0))
     assert [type(send.message) for send in sent] == [Unknown]
     sent = cluster["b"].receive("c", SnapshotPull(1, meta.index, 0), incarnation=999)
-    assert messages(sent, SnapshotChunk) == [], "a data directory that is not the member's"
+    assert messages(sent, SnapshotChunk) == [], "another incarnation was sent a chunk"
     assert cluster["b"].all(SendSnapshot) == []
 
 
@@ -174,7 +177,7 @@ def test_an_unreadable_snapshot_is_reported_as_missing_and_retaken() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Bytes that are not what was offered.
+# Corrupt snapshots.
 
 
 def test_bad_bytes_of_one_member_are_fetched_again_from_another() -> None:
@@ -184,8 +187,8 @@ def test_bad_bytes_of_one_member_are_fetched_again_from_another() -> None:
     member.core.snapshot_failed(member.now, 3, doubted=True)
     sent = member.work()
     other = ({"c", "d"} - {asked.to}).pop()
-    assert pulls(sent) == [(asked.to, META_SIZE), (other, 0)], "it is told, and not asked again"
-    assert member.receive(asked.to, chunk(0)) == [], "nor believed"
+    assert pulls(sent) == [(asked.to, META_SIZE), (other, 0)], "the bad source must be notified, and another one asked"
+    assert member.receive(asked.to, chunk(0)) == [], "a chunk from the bad source was accepted"
     for offset in (0, 8, 16):
         member.receive(other, chunk(offset))
     member.core.snapshot_failed(member.now, 3, doubted=True)
@@ -193,9 +196,9 @@ def test_bad_bytes_of_one_member_are_fetched_again_from_another() -> None:
     for offset in (0, 8, 16):
         member.receive("b", chunk(offset))
     member.core.snapshot_failed(member.now, 3, doubted=True)
-    assert pulls(member.work()) == [("b", META_SIZE)], "nobody is left"
+    assert pulls(member.work()) == [("b", META_SIZE)], "no source is left"
     assert member.core.pull is None
-    assert pulls(member.receive("b", SnapshotOffer(1, 1, meta)))[0][1] == 0, "until the leader offers again"
+    assert pulls(member.receive("b", SnapshotOffer(1, 1, meta)))[0][1] == 0, "a new offer must restart the pull"
 
 
 def test_corrupt_bytes_from_several_sources_are_fetched_again_from_one() -> None:
@@ -210,10 +213,10 @@ def test_corrupt_bytes_from_several_sources_are_fetched_again_from_one() -> None
     member.receive(only, chunk(0))
     others = {"b", "c", "d"} - {only}
     for other in others:
-        assert member.receive(other, chunk(8)) == [], "not a second one's"
+        assert member.receive(other, chunk(8)) == [], "a chunk from a second source was accepted"
     ((after, offset),) = pulls(member.wait(0.3))
     assert after in others
-    assert offset == 0, "who takes over begins at the beginning"
+    assert offset == 0, "a new source must start at offset 0"
 
 
 @pytest.mark.parametrize("leads", [True, False])
@@ -226,18 +229,18 @@ def test_a_source_retakes_a_snapshot_that_is_reported_as_corrupt(leads: bool) ->
     giver.receive("c", SnapshotPull(1, meta.index, meta.size))
     assert len(giver.all(RenewSnapshot)) == 1
     giver.receive("c", SnapshotPull(1, meta.index, meta.size + 1))
-    assert len(giver.all(RenewSnapshot)) == 1, "no offset of anything"
+    assert len(giver.all(RenewSnapshot)) == 1, "an offset beyond the snapshot must be ignored"
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# It goes on: another leader, another process.
+# Resuming after a change of leader or a restart.
 
 
-def test_another_leader_with_the_same_snapshot_costs_nothing() -> None:
+def test_a_new_leader_with_the_same_snapshot_does_not_restart_the_pull() -> None:
     member, meta, asked = offered()
     member.receive(asked.to, chunk(0))
     sent = member.receive("c", SnapshotOffer(2, 1, meta))
-    assert pulls(sent) == [], "what was asked for is on its way"
+    assert pulls(sent) == [], "the requested chunk is still in flight"
     assert pulls(member.receive(asked.to, chunk(8)))[0][1] == 16
     assert len([piece for piece in member.all(StoreSnapshot) if piece.offset == 0]) == 2
 
@@ -247,9 +250,9 @@ def test_another_leader_with_another_snapshot_is_first_asked_for_the_old_one() -
     member.receive(asked.to, chunk(0))
     newer = replace(meta, index=9, size=50)
     assert pulls(member.receive("c", SnapshotOffer(2, 1, newer))) == [("c", 8)]
-    # It has it.
+    # The new leader has the old snapshot, and sends a chunk.
     assert pulls(member.receive("c", chunk(8, term=2)))[0][1] == 16
-    # Or it has not, and offers its own again.
+    # If it does not have the old snapshot, it offers its own again.
     member.receive("c", SnapshotOffer(2, 2, newer))
     assert member.core.pull is not None
     assert (member.core.pull.meta, member.core.pull.held) == (newer, 0)
@@ -265,7 +268,7 @@ def test_a_leader_continues_a_pull_that_started_from_another_member() -> None:
     assert message(leader.wait(0.4), SnapshotOffer, to="c").meta == older
 
 
-def test_what_an_earlier_process_left_is_not_asked_for_again() -> None:
+def test_bytes_from_an_earlier_process_are_not_requested_again() -> None:
     member = Member("a", "abcd")
     meta = meta_of(member)
     core = member.core
@@ -273,20 +276,20 @@ def test_what_an_earlier_process_left_is_not_asked_for_again() -> None:
     core.step(member.now, "b", incarnation_of("b"), SnapshotOffer(1, 1, meta))
     commands = core.take()
     assert [(what.meta, what.data) for what in commands if isinstance(what, StoreSnapshot)] == [(meta, b"")]
-    assert core.pull is not None and core.pull.storing, "nothing is asked for until it is known"
+    assert core.pull is not None and core.pull.storing, "the pull must wait for the stored offset"
     core.snapshot_progress(member.now, 3, 16)
     assert pulls(member.work())[0][1] == 16
-    # Whoever gives the rest is not to blame if the whole is bad.
+    # If the result is corrupt, the source of the remaining bytes is not blamed.
     member.receive("c", chunk(16, 12))
     core.snapshot_failed(member.now, 3, doubted=True)
     assert [offset for _, offset in pulls(member.work())] == [0]
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# At what pace.
+# The rate limit.
 
 
-def test_the_pace_is_what_the_receivers_settings_say() -> None:
+def test_the_receivers_setting_limits_the_rate() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=80))
     leader = behind(cluster)
     meta = leader.core.snapshot
@@ -306,7 +309,7 @@ def test_the_pace_is_what_the_receivers_settings_say() -> None:
         assert after - before == pytest.approx(size / 80)
 
 
-def test_without_a_pace_it_takes_no_longer_than_the_bytes_do() -> None:
+def test_without_a_rate_limit_a_pull_has_no_delays() -> None:
     cluster = Cluster("a", "b", "c")
     leader = behind(cluster)
     cluster.heal()
@@ -330,8 +333,8 @@ def test_chunk_reads_per_iteration_are_limited_and_no_member_starves() -> None:
         leader.core.step(leader.now, name, incarnation_of(name), SnapshotPull(1, meta.index, 0))
     leader.work()
     first = leader.all(SendSnapshot)
-    assert len(first) == 4, "in one turn"
-    assert leader.now < leader.core.deadline() <= leader.now + 0.01, "the others' turn is soon"
+    assert len(first) == 4, "too many chunks in one iteration"
+    assert leader.now < leader.core.deadline() <= leader.now + 0.01, "the other members must be served soon"
     leader.wait(leader.core.deadline() - leader.now)
     leader.wait(0.001)
     asked = [command.to for command in leader.all(SendSnapshot)]
@@ -340,7 +343,7 @@ def test_chunk_reads_per_iteration_are_limited_and_no_member_starves() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What goes on meanwhile.
+# Replication during a transfer.
 
 
 def test_entries_flow_to_all_others_and_then_to_the_one_that_pulled() -> None:
@@ -360,7 +363,7 @@ def test_entries_flow_to_all_others_and_then_to_the_one_that_pulled() -> None:
     assert len(cluster["c"].all(InstallSnapshot)) == 1
 
 
-def test_several_pull_at_once() -> None:
+def test_several_members_pull_concurrently() -> None:
     cluster = Cluster("a", "b", "c", "d", "e")
     leader = cluster.elect("a")
     cluster.partition("d", "e")
@@ -377,7 +380,7 @@ def test_several_pull_at_once() -> None:
 
 
 def test_a_pull_does_not_block_appends_that_match_the_log() -> None:
-    """A snapshot is on its way, and the log that arrives meanwhile is followed all the same."""
+    """Entries that arrive during a pull are still appended and applied."""
     member = Member("a", "abcd")
     entries = [batch(1, index, f"{index}") for index in range(1, 7)]
     member.receive("b", Append(1, 0, 0, 2, 1, entries[:2]))
@@ -389,7 +392,7 @@ def test_a_pull_does_not_block_appends_that_match_the_log() -> None:
     assert member.core.pull is not None
     member.receive("b", Heartbeat(1, 4, 4))
     member.receive("b", Append(1, 4, 1, 6, 5, entries[4:]))
-    assert member.core.pull is None, "and in the end it is not needed"
+    assert member.core.pull is None, "the pull must end once the log has caught up"
     assert len(member.applied) == 6
 
 
@@ -397,13 +400,13 @@ def test_the_leader_does_not_replace_a_snapshot_that_is_being_pulled() -> None:
     cluster = Cluster("a", "b", "c", settings=RaftSettings(snapshot_bytes_per_second=30))
     leader = behind(cluster)
     cluster.run(4.0)
-    assert not wanted(leader.core), "nobody was heard of for long who might want one"
+    assert not wanted(leader.core), "no lagging member has responded recently"
     cluster.heal()
     cluster.run(0.5)
     assert cluster["c"].core.pull is not None
     assert wanted(leader.core)
-    assert not wanted(cluster["b"].core), "the leader keeps it for all"
-    # But not while its log grows out of all proportion.
+    assert not wanted(cluster["b"].core), "only the leader keeps a snapshot for a pull"
+    # The leader stops waiting for the pull when its log grows far larger than the snapshot.
     meta = leader.core.snapshot
     assert meta is not None
     while leader.core.log.bytes_after(meta.index) < 4 * meta.size:
@@ -411,7 +414,7 @@ def test_the_leader_does_not_replace_a_snapshot_that_is_being_pulled() -> None:
     assert not wanted(leader.core)
 
 
-def test_a_leader_that_changes_in_the_middle_costs_only_repeats() -> None:
+def test_a_leader_change_during_a_pull_stores_no_chunk_twice() -> None:
     cluster = Cluster("a", "b", "c", "d", settings=RaftSettings(snapshot_bytes_per_second=100))
     behind(cluster)
     cluster.heal()
@@ -426,7 +429,7 @@ def test_a_leader_that_changes_in_the_middle_costs_only_repeats() -> None:
     cluster.run(15.0)
     assert cluster["c"].applied == leader.applied
     begun = [piece for piece in cluster["c"].all(StoreSnapshot) if piece.data and piece.offset < held]
-    assert len({piece.offset for piece in begun}) == len(begun), "no byte came twice"
+    assert len({piece.offset for piece in begun}) == len(begun), "a chunk was stored twice"
 
 
 def test_a_restart_in_the_middle_of_a_pull_harms_nothing() -> None:

@@ -30,7 +30,7 @@ def relative(path: Path) -> str:
 
 @pytest.fixture(scope="module", autouse=True)
 def trees() -> Iterator[None]:
-    """They are many objects, and hold no cycles: to look for garbage among them takes longer than to make them."""
+    """Disable garbage collection, which would take longer than parsing. The trees are large and have no cycles."""
     gc.disable()
     yield
     tree.cache_clear()

@@ -30,7 +30,7 @@ from support.checkout import ROOT
 EVERY_FILE = [*SOURCES.values(), *TESTS.values(), *EXAMPLES.values()]
 
 
-#: Packages that need no other part of `coord` to be understood, and nothing of the world: all they may import.
+#: Deterministic modules without I/O. They may import only each other and `PURE_LIBRARY`.
 PURE = (
     "coord._durations",
     "coord._consensus.raft",
@@ -63,7 +63,7 @@ PURE_LIBRARY = {
 }
 #: A wall clock jumps, so rates and durations come from the loop's clock, and no two hosts' times are compared.
 WALL_CLOCKS = {"time.time", "time.time_ns", "datetime.now", "datetime.datetime.now", "datetime.utcnow"}
-#: Who may look at it all the same, and for what.
+#: The files that may read the wall clock, and why.
 WALL_CLOCK_USERS = {
     "coord/_client/loop.py": "when the node was started, shown to people",
     "coord/_platform/process_locks.py": "the boot time, where a mismatch only means waiting for a lease",
@@ -80,7 +80,7 @@ WALL_CLOCK_USERS = {
     "examples/tenant_schedules.py": "the time of a single run",
     "examples/rate_limit.py": "time slots that all machines share",
 }
-#: The only doors to these libraries.
+#: The only modules that may import each of these libraries.
 DOORS = {
     "zmq": ("coord.transports",),
     "cronsim": ("coord._records.timetable",),
@@ -93,14 +93,14 @@ FORBIDDEN_CALLS = {"eval", "exec", "compile", "__import__"}
 
 
 def calls(path: Path) -> Iterator[tuple[int, str]]:
-    """Line and name of everything that is called by a plain name, as `open` or `time.time`."""
+    """Yield the line and the name of each call of a plain or dotted name, such as `open` or `time.time`."""
     for node in nodes(path):
         if isinstance(node, ast.Call) and (name := dotted(node.func)):
             yield node.lineno, name
 
 
 def dotted(node: ast.expr) -> str:
-    """`a.b.c` as it is written; "" for what is no plain name."""
+    """Return `a.b.c` as it is written, or "" if the expression is not a dotted name."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute) and (before := dotted(node.value)):
@@ -109,18 +109,18 @@ def dotted(node: ast.expr) -> str:
 
 
 def offenders(found: dict[str, set[str]]) -> dict[str, set[str]]:
-    """Where something was found, and what: all at once."""
+    """Return only the entries with findings, so that a failure shows all of them."""
     return {name: wrong for name, wrong in found.items() if wrong}
 
 
-def test_all_parts_are_looked_at() -> None:
+def test_the_scan_covers_all_packages() -> None:
     assert {"coord", "coord._consensus.raft.core", "coord.transports.base", "coord.metrics.collector"} <= SOURCES.keys()
     assert "tests/pure/repository/test_layout.py" in TESTS
 
 
 def test_the_mapped_directories_are_imported_through_coord() -> None:
     """`import transports` works in the repository by accident, and gives a second copy of every class."""
-    # Only what has a line that looks like it is parsed: the tests are long.
+    # Parse only the files with a matching line, because parsing all tests is slow.
     statement = re.compile(r"^\s*(import|from)\s+([\w. ]+,\s*)*(transports|metrics)\b", re.MULTILINE)
     assert statement.search("    import os, metrics.collector\n")
     suspects = [path for path in EVERY_FILE if statement.search(text(path))]
@@ -128,7 +128,7 @@ def test_the_mapped_directories_are_imported_through_coord() -> None:
     assert not offenders({relative(path): {name.split(".")[0] for name in imports(path)} & mapped for path in suspects})
 
 
-def test_imports_make_no_circle() -> None:
+def test_there_are_no_import_cycles() -> None:
     """Imports for annotations count too."""
     ours = {name: imports(path) & SOURCES.keys() for name, path in SOURCES.items()}
     assert len(list(TopologicalSorter(ours).static_order())) == len(SOURCES)
@@ -188,8 +188,8 @@ def test_a_function_imports_only_while_forks_are_blocked() -> None:
     assert found == UNGUARDED_IMPORTERS.keys()
 
 
-def test_no_module_reaches_into_another() -> None:
-    """A name that begins with an underscore is its module's own: for others there are functions, or public names."""
+def test_no_module_uses_the_private_names_of_another() -> None:
+    """A name that starts with an underscore belongs to its module. Other modules must use public names."""
     found = {}
     for name, path in SOURCES.items():
         own = own_names(path)
@@ -218,7 +218,7 @@ def is_private(name: str) -> bool:
 
 
 def own_names(path: Path) -> set[str]:
-    """What a module defines, or gives its own objects."""
+    """Return the names that a module defines, including the attributes that it sets on `self`."""
     found = set()
     for node in nodes(path):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
@@ -230,7 +230,7 @@ def own_names(path: Path) -> set[str]:
     return found
 
 
-#: Those of this project: what libraries call so is another matter.
+#: The private names of this project. `test_foreign_private_names` covers those of other libraries.
 PRIVATE_NAMES = {name for path in SOURCES.values() for name in own_names(path) if is_private(name)}
 
 
@@ -253,7 +253,7 @@ HASHES_FOR_DICTS_ONLY = {"coord._consensus.raft.batch", "coord._consensus.raft.m
 
 
 @pytest.mark.parametrize("library", DOORS)
-def test_a_library_has_one_door(library: str) -> None:
+def test_a_library_is_imported_only_by_its_own_modules(library: str) -> None:
     users = {name for name, path in SOURCES.items() if library in {target.split(".")[0] for target in imports(path)}}
     assert users
     assert not {name for name in users if not any(within(name, door) for door in DOORS[library])}
@@ -269,7 +269,7 @@ def test_only_commands_call_the_builtin_open() -> None:
     assert not offenders(found)
 
 
-def test_what_never_appears() -> None:
+def test_forbidden_imports_calls_and_except_clauses_never_appear() -> None:
     found = {}
     for path in [*SOURCES.values(), *EXAMPLES.values()]:
         wrong = {name for name in imports(path) if name.split(".")[0] in FORBIDDEN_IMPORTS}
@@ -290,19 +290,19 @@ def test_what_never_appears() -> None:
     assert not offenders(found)
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     assert not [relative(path) for path in EVERY_FILE if not begins_with_a_docstring(path)]
 
 
 def begins_with_a_docstring(path: Path) -> bool:
-    """The first thing that is neither a comment nor an empty line is a string that says something."""
+    """Return whether the first token after comments and blank lines is a non-empty string."""
     for token in tokenize.generate_tokens(io.StringIO(text(path)).readline):
         if token.type not in (tokenize.COMMENT, tokenize.NL):
             return token.type == tokenize.STRING and bool(ast.literal_eval(token.string).strip())
     return False
 
 
-def test_the_packages_are_those_on_the_disk() -> None:
+def test_setup_cfg_lists_exactly_the_packages_on_disk() -> None:
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
     listed = config["options"]["packages"].split()
@@ -315,7 +315,7 @@ def test_the_packages_are_those_on_the_disk() -> None:
 
 
 @pytest.mark.parametrize("name", ["transports", "metrics"])
-def test_the_links_show_every_tool_the_installed_shape(name: str) -> None:
+def test_the_symlinks_in_coord_point_to_the_mapped_directories(name: str) -> None:
     link = ROOT / "coord" / name
     if not link.is_symlink():
         pytest.skip("this checkout carries no links; installing works without them")

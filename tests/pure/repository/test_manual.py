@@ -44,7 +44,7 @@ def test_every_function_that_is_named_exists(text: str) -> None:
         assert callable(resolve_name(f"{module}:{name}")), f"{module} {name}"
 
 
-def test_links_of_contributing_lead_somewhere() -> None:
+def test_the_links_in_contributing_resolve() -> None:
     """Sphinx does not read that page."""
     assert [path for path in re.findall(r"\]\(([^)#]+)", CONTRIBUTING) if not (ROOT / path).exists()] == []
 
@@ -93,7 +93,7 @@ def test_every_page_and_heading_that_the_source_cites_exists() -> None:
         assert f"# {heading}" in (ROOT / path).read_text(encoding="utf-8"), (heading, path)
 
 
-def test_the_versions_of_the_formats_are_those_that_are_written() -> None:
+def test_the_documented_format_versions_match_the_source() -> None:
     told = re.findall(r"^\| ([^|]+) \| (\d+) \|", section("storage", "Formats"), re.MULTILINE)
     assert {name: int(number) for name, number in told} == FORMATS
 

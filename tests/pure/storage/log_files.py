@@ -29,7 +29,7 @@ def record_offsets(disk: MemoryDisk, path: str) -> list[int]:
 
 
 def power_cut(disk: MemoryDisk) -> MemoryDisk:
-    """Everything not synced is lost."""
+    """Return the disk after a power cut that loses everything that was not synced."""
     return next(crash_states(disk))
 
 

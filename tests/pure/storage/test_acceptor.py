@@ -56,7 +56,7 @@ def test_one_sync_for_entries_and_promises():
 
 
 @pytest.mark.parametrize("spoil", [None, lambda data: data[:-9], lambda data: data[:30] + b"x" + data[31:]])
-def test_a_snapshot_that_is_gone_or_damaged(spoil):
+def test_a_missing_or_damaged_acceptor_snapshot_is_reported(spoil):
     disk, storage = fresh_storage()
     work(storage)
     storage.close()

@@ -14,12 +14,12 @@ from support.storage_builders import appended, batch, fresh_storage, open_storag
 
 
 def test_a_mark_written_when_idle_is_on_disk_before_a_segment_that_counts_it() -> None:
-    """The mark is not synced, and need not be; but the next segment says that every record before it is there."""
+    """The mark needs no sync of its own, but the next segment's header asserts that all earlier records exist."""
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1, size=200))
     storage._log.mark()
     put(storage, appended(2, 2, 1, size=300))
-    assert len(segments(disk)) == 2, "the second entry was to begin another segment"
+    assert len(segments(disk)) == 2, "the second entry should have started a new segment"
     assert storage.durable() == 2
     recovered = open_storage(power_cut(disk)).recover()
     assert recovered.damage == "", "a power cut, and nothing else, made the log look damaged"
@@ -27,8 +27,11 @@ def test_a_mark_written_when_idle_is_on_disk_before_a_segment_that_counts_it() -
 
 
 def test_a_snapshot_seen_only_in_the_page_cache_does_not_replace_the_log() -> None:
-    """Its name was not synced when the process died. The start that follows forgets the log for it; so by then its name
-    must be on disk, whatever order the file system keeps."""
+    """The process died before the snapshot's name was synced.
+
+    The next start discards the log in favour of the snapshot, so it must first make the name durable, in whatever order
+    the file system persists changes.
+    """
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1), appended(2, 2, 1))
     before_the_sync = stopped_at(disk, "sync_directory", lambda: take_snapshot(storage, 2, 2))
@@ -46,8 +49,8 @@ def test_a_snapshot_seen_only_in_the_page_cache_does_not_replace_the_log() -> No
     assert found == {(False, 2), (True, 0)}, "either the log, or the snapshot in its place"
 
 
-def test_a_start_after_a_kill_can_be_cut_short_anywhere() -> None:
-    """The same for what a killed process had written to the log and not synced."""
+def test_a_start_after_a_kill_survives_a_crash_at_any_point() -> None:
+    """A killed process may also leave log records that were written but not synced."""
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     killed = stopped_at(disk, "sync", lambda: put(storage, Persist(2, batches=[appended(2, 2, 1).batches[0]])))
@@ -64,8 +67,8 @@ def test_a_start_after_a_kill_can_be_cut_short_anywhere() -> None:
     assert lengths == {1, 2}, "the entry that was acknowledged, with or without the one that was not"
 
 
-def test_a_snapshot_taken_while_the_log_waits_for_room_loses_nothing_it_waits_with() -> None:
-    """What waits may take back entries that a snapshot, finished meanwhile, covers by others of the same indexes."""
+def test_a_snapshot_taken_while_the_log_waits_for_space_loses_no_queued_write() -> None:
+    """A queued write may truncate entries at indexes that a snapshot, finished in the meantime, already covers."""
     disk = MemoryDisk()
     storage = open_storage(disk)
     storage.recover()
@@ -73,7 +76,7 @@ def test_a_snapshot_taken_while_the_log_waits_for_room_loses_nothing_it_waits_wi
     put(storage, appended(4, 4, 4, size=60), appended(5, 5, 4, size=60))
     storage._reserve.release()
     disk.capacity = used(disk)
-    # Room is looked for only when told: no thread.
+    # Start no retry thread, so that the test decides when the write is retried.
     storage._start_thread = lambda: None
     again = [batch(2, 9, size=500), batch(3, 9, count=8)]
     put(storage, Persist(6, HardState(9), None, 2, again, commit=10))
@@ -90,11 +93,11 @@ def test_a_snapshot_taken_while_the_log_waits_for_room_loses_nothing_it_waits_wi
 
 
 class Stopped(BaseException):
-    """The process ends here."""
+    """Simulates the death of the process."""
 
 
 def stopped_at(disk: MemoryDisk, kind: str, work: Callable[[], object]) -> MemoryDisk:
-    """The disk after a process was killed before its next operation of that kind; nothing is lost yet."""
+    """Return the disk after the process was killed before its next operation of `kind`. Unsynced data is intact."""
 
     def stop_here(now: str) -> None:
         if now == kind:

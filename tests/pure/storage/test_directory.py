@@ -75,7 +75,7 @@ def test_other_identities_are_refused() -> None:
         open_as(disk, name="b")
     with pytest.raises(IdentityError, match="with different initial members"):
         open_as(disk, fingerprint=78)
-    # A refusal gives the lock back.
+    # A refusal releases the lock.
     open_as(disk).close()
 
 
@@ -87,7 +87,7 @@ def test_in_use_by_this_process(tmp_path: Path) -> None:
     open_data(OsFiles(), f"{tmp_path}/m/").close()
 
 
-def test_a_look_at_the_lock(tmp_path: Path) -> None:
+def test_is_locked_reports_the_lock_without_keeping_it(tmp_path: Path) -> None:
     path = f"{tmp_path}/m"
     assert not is_locked(path)
     directory = open_data(OsFiles(), path)
@@ -131,7 +131,7 @@ def test_a_directory_of_something_else_is_left_alone(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["holiday.jpg"]
 
 
-def test_a_new_file_system_is_as_good_as_empty(tmp_path: Path) -> None:
+def test_a_directory_with_only_lost_and_found_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     open_data(OsFiles(), str(tmp_path)).close()
 

@@ -42,7 +42,7 @@ def stop(
     size: int = 9,
     history: int = 0,
 ) -> Machine:
-    """Close a member's storage after so many entries, the last snapshot being of `earlier`."""
+    """Close a member's storage after `entries` entries. `earlier` is the index of its last snapshot, if any."""
     machine = Machine()
     machine.apply(1, 1, 1, commands.open_session(7, "a", 1, 10))
     for index in range(2, entries + 1):
@@ -90,19 +90,19 @@ def test_the_next_start_has_nothing_to_apply() -> None:
     ],
     ids=str,
 )
-def test_not_if_it_does_not_pay(why: dict[str, Any]) -> None:
+def test_no_snapshot_is_taken_if_it_is_not_worthwhile(why: dict[str, Any]) -> None:
     disk, storage = fresh_storage()
     stop(storage, **why)
     assert found(disk)[0] is None
 
 
-def test_not_while_nothing_is_kept_anyway(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_snapshot_is_taken_with_volatile_storage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(VolatileStorage, "snapshot_writer", None)
     stop(VolatileStorage())
 
 
 @pytest.mark.parametrize("clients", [{}, {b"route": None}])
-def test_not_while_clients_have_watches_to_resume(clients: dict[bytes, None]) -> None:
+def test_no_snapshot_is_taken_while_clients_have_watches_to_resume(clients: dict[bytes, None]) -> None:
     given: list[float] = []
     member: Any = SimpleNamespace(
         service=SimpleNamespace(clients=clients),
@@ -113,7 +113,7 @@ def test_not_while_clients_have_watches_to_resume(clients: dict[bytes, None]) ->
     assert given == [0.0 if clients else 3.0]
 
 
-def test_not_if_it_takes_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_that_takes_too_long_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
     disk, storage = fresh_storage()
     times = iter([0.0, 0.0, 1.0])
     monkeypatch.setattr(snapshots, "time", SimpleNamespace(monotonic=lambda: next(times)))
@@ -122,7 +122,7 @@ def test_not_if_it_takes_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("nth", [1, 2, 3], ids=["content", "header", "description"])
-def test_a_full_disk_costs_neither_the_reserve_nor_anything_else(nth: int) -> None:
+def test_a_full_disk_abandons_the_snapshot_and_keeps_the_reserve(nth: int) -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     disk.fail("write", nth, errno.ENOSPC)
@@ -132,8 +132,8 @@ def test_a_full_disk_costs_neither_the_reserve_nor_anything_else(nth: int) -> No
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename", "sync_directory", "unlink"])
-def test_wherever_it_is_cut_off_the_start_finds_a_whole_state(kind: str) -> None:
-    """A power cut after an operation that did not work: all that was not synced may be lost."""
+def test_a_failure_at_any_point_leaves_a_complete_snapshot(kind: str) -> None:
+    """One operation fails, and then a power cut may lose everything that was not synced."""
     for nth in range(1, 12):
         disk, storage = fresh_storage()
         put(storage, appended(1, 1, 1))
@@ -146,4 +146,4 @@ def test_wherever_it_is_cut_off_the_start_finds_a_whole_state(kind: str) -> None
             assert meta is not None and meta.index in (1, ENOUGH)
         if disk.calls[kind] < calls + nth:
             return
-    raise AssertionError("it never came to an end")
+    raise AssertionError("the stop made more calls than the test injects failures for")

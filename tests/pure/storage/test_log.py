@@ -45,7 +45,7 @@ def test_a_fresh_directory_gives_the_defaults() -> None:
     assert storage.durable() == 0
 
 
-def test_everything_comes_back() -> None:
+def test_entries_vote_and_commit_index_are_recovered() -> None:
     disk, storage = fresh_storage()
     batches = [batch(1, 1, count=3), batch(4, 1), batch(5, 2)]
     put(storage, Persist(1, HardState(1, "a"), batches=batches[:1]))
@@ -55,7 +55,7 @@ def test_everything_comes_back() -> None:
     assert recovered == Recovered(HardState(2, "b"), None, batches, 4)
 
 
-def test_write_alone_promises_nothing() -> None:
+def test_a_write_without_a_sync_is_not_durable() -> None:
     disk, storage = fresh_storage()
     storage.write(appended(1, 1, 1))
     assert storage.durable() == 0
@@ -73,7 +73,7 @@ def test_a_group_costs_one_write_and_one_sync() -> None:
     }
 
 
-def test_a_persist_that_says_nothing_new_costs_nothing() -> None:
+def test_an_empty_persist_writes_nothing() -> None:
     disk, storage = fresh_storage()
     before = disk.calls["write"]
     put(storage, Persist(1, commit=0), Persist(2))
@@ -107,7 +107,7 @@ def test_rolling_keeps_everything_and_compaction_drops_whole_old_segments() -> N
     assert [kept.first for kept in recovered.batches] == list(range(21, 31))
     storage.compact(20)
     assert segments(disk) == kept
-    # The log still reaches back to the older snapshot, and no further than its segment.
+    # The log still reaches back to the older snapshot, so recovery can fall back to it.
     disk.flip(f"{PATH}/snapshot-{20:020d}", 40)
     _, _, fallen_back = recovered_after_cut(disk)
     assert fallen_back.damage == ""
@@ -233,7 +233,10 @@ def test_copies_of_torn_tails_do_not_pile_up() -> None:
 
 
 def small_log(*, clean: bool) -> MemoryDisk:
-    """Three segments with every kind of record, everything acknowledged; `clean`: and marked as such."""
+    """Return a disk with three segments and every kind of record, all acknowledged.
+
+    With `clean`, the log was closed, which marks its last record as durable.
+    """
     disk, storage = fresh_storage()
     put(storage, Persist(1, HardState(1, "a"), batches=[batch(1, 1)]))
     put(storage, appended(2, 2, 1, size=150), appended(3, 3, 1))
@@ -251,7 +254,7 @@ def small_log(*, clean: bool) -> MemoryDisk:
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("mask", [0x01, pytest.param(0x80, marks=pytest.mark.slow)])
 def test_every_flipped_bit_is_detected(clean: bool, mask: int) -> None:
-    """In every byte of the log, not merely every 64th: never silent. Torn at most in the last, unmarked record."""
+    """A flip in any used byte is reported. Only the last record, which nothing marks as durable, may count as torn."""
     good = open_storage(small_log(clean=clean)).recover()
     shorter = Recovered(HardState(2), None, good.batches, good.commit)
     names = segments(small_log(clean=clean))
@@ -268,7 +271,8 @@ def test_every_flipped_bit_is_detected(clean: bool, mask: int) -> None:
                 assert f"{name}, byte" in recovered.damage
                 assert offset < ends[-1]
             elif recovered.notes:
-                # Beyond what was known to be on disk: the last record only, or the unused room behind it.
+                # A torn tail is allowed only after the data known to be durable: in the last record or the space after
+                # it.
                 verdicts["torn"] += 1
                 assert name == names[-1]
                 assert offset >= ends[-2]
@@ -291,7 +295,7 @@ def test_a_lost_segment_is_damage(lost: int) -> None:
     if lost < 2:
         assert recovered.damage
     else:
-        # The last one leaves nothing behind that could tell; see the module's text on what cannot be told apart.
+        # A lost last segment leaves no trace in the other files, so it cannot be detected.
         assert recovered.damage == ""
 
 
@@ -338,7 +342,7 @@ def test_an_error_at_every_call_is_terminal_and_loses_nothing(kind: str, error: 
             assert last >= acknowledged or (recovered.snapshot and recovered.snapshot.index >= acknowledged)
     else:
         pytest.fail("the workload never ran to its end")
-    # A full disk costs the reserve before it costs the member: one refused segment is survived.
+    # On a full disk the reserve is released first, so the member survives one failed segment creation.
     assert failed > 2 or (kind, error) == ("create", errno.ENOSPC)
 
 
@@ -357,7 +361,7 @@ def run_until_failure(storage: DiskStorage) -> int:
 
 
 def filled(disk: MemoryDisk) -> tuple[DiskStorage, int]:
-    """A storage that waits for room, and how many entries it has acknowledged."""
+    """Fill the disk. Return the storage, which now waits for space, and the number of acknowledged entries."""
     storage = open_storage(disk)
     storage.recover()
     assert reserve_held(storage)
@@ -372,7 +376,7 @@ def filled(disk: MemoryDisk) -> tuple[DiskStorage, int]:
     return storage, index - 1
 
 
-def test_a_full_disk_costs_the_reserve_then_makes_the_log_wait_for_room() -> None:
+def test_a_full_disk_releases_the_reserve_and_then_makes_the_log_wait_for_space() -> None:
     disk = MemoryDisk(capacity=600 * 6)
     storage, acknowledged = filled(disk)
     for index in range(acknowledged + 2, acknowledged + 12):
@@ -398,7 +402,7 @@ def test_a_member_stopped_on_a_full_disk_has_kept_what_it_acknowledged() -> None
     storage, acknowledged = filled(disk)
     storage.close()
     assert storage.failure is None
-    # No room to start either, and it says so; with room again, everything acknowledged is there.
+    # A start on the full disk fails with a clear error. With free space, every acknowledged entry is recovered.
     disk.restart()
     storage = open_storage(disk)
     with pytest.raises(StorageError, match="free space"):
@@ -411,7 +415,7 @@ def test_a_member_stopped_on_a_full_disk_has_kept_what_it_acknowledged() -> None
     assert reserve_held(storage)
 
 
-def test_the_reserve_lets_a_snapshot_through_and_compaction_takes_it_back() -> None:
+def test_the_reserve_makes_room_for_a_snapshot_and_compaction_restores_it() -> None:
     disk = MemoryDisk()
     storage = open_storage(disk)
     storage.recover()
@@ -452,7 +456,7 @@ def test_a_start_that_cannot_read_raises_and_changes_nothing() -> None:
         Persist(2),
     ],
 )
-def test_a_persist_that_cannot_follow_is_refused_before_it_is_written(persist: Persist) -> None:
+def test_an_inconsistent_persist_is_refused_before_it_is_written(persist: Persist) -> None:
     disk, storage = fresh_storage()
     put(storage, voted(1, 1, "a"), appended(2, 1, 1, count=2))
     with pytest.raises(AssertionError):
@@ -460,8 +464,8 @@ def test_a_persist_that_cannot_follow_is_refused_before_it_is_written(persist: P
     assert recovered_after_cut(disk)[2].batches == [batch(1, 1, count=2)]
 
 
-def test_what_a_bug_wrote_is_damage() -> None:
-    """A whole record that cannot follow: the reader does not rely on the writer's own check."""
+def test_an_inconsistent_record_with_a_valid_checksum_is_damage() -> None:
+    """The reader does not rely on the writer's consistency check."""
     for wrong in (Persist(2, batches=[batch(9, 1)]), Persist(2, batches=[batch(2, 1)]), Persist(2, HardState(1))):
         disk, storage = fresh_storage()
         put(storage, Persist(1, HardState(5), batches=[batch(1, 4)]))
@@ -481,15 +485,15 @@ def test_what_a_bug_wrote_is_damage() -> None:
     ],
     ids=["term", "term of a batch", "index"],
 )
-def test_a_number_after_which_there_is_none_is_damage(persist: Persist) -> None:
-    """The member would have stopped at its first candidacy, and at each start anew."""
+def test_a_term_or_index_at_the_maximum_is_damage(persist: Persist) -> None:
+    """Otherwise the member would stop at its first campaign, after every start."""
     disk, storage = fresh_storage()
     put(storage, persist)
     assert "out of range" in recovered_after_cut(disk)[2].damage
 
 
-def test_a_membership_that_is_none_is_damage() -> None:
-    """No member could start on it; it said so by a traceback."""
+def test_an_invalid_membership_is_damage() -> None:
+    """A member cannot start on such a log, and used to fail with a traceback."""
     disk, storage = fresh_storage()
     nonsense = make_batch(MEMBERSHIP, 1, 1, 0, [encode_entry(b"nonsense")], 1)
     put(storage, Persist(1, HardState(1), batches=[nonsense]))
@@ -527,8 +531,10 @@ def persists(draw: st.DrawFn) -> list[list[Persist]]:
 
 @settings.get_profile("properties")
 @given(persists(), st.sampled_from([400, 1000, 50_000]), st.data())
-def test_any_stream_comes_back(groups: list[list[Persist]], segment_bytes: int, data: st.DataObject) -> None:
-    """Against the model, with restarts of every sort in between; a restart numbers its Persists anew."""
+def test_any_sequence_of_persists_is_recovered(
+    groups: list[list[Persist]], segment_bytes: int, data: st.DataObject
+) -> None:
+    """Compared with a model, with every kind of restart in between. Each restart numbers its Persists from 1."""
     disk, storage = fresh_storage(segment_bytes)
     state, commit, offset = ModelState(), 0, 0
     for group in groups:
@@ -551,8 +557,8 @@ def test_any_stream_comes_back(groups: list[list[Persist]], segment_bytes: int, 
     assert storage.failure is None
 
 
-def test_rot_never_raises_whatever_it_hits() -> None:
-    """Random bytes in random places, many at once: damage, torn, or unused room, but never an exception."""
+def test_random_corruption_never_raises() -> None:
+    """With many random bytes changed, recovery reports damage, a torn tail or nothing, but never raises."""
     generator = random.Random(5)
     pristine = small_log(clean=True)
     names = segments(pristine)

@@ -158,7 +158,7 @@ def test_a_restart_closes_handles_and_unlocks_but_loses_nothing(disk: MemoryDisk
         disk.write(handle, 0, [b"x"])
 
 
-def test_rot(disk: MemoryDisk) -> None:
+def test_a_flipped_bit_is_visible_and_durable(disk: MemoryDisk) -> None:
     handle = disk.create("/d/f", 0)
     disk.write(handle, 0, [b"abc"])
     disk.sync(handle)

@@ -36,7 +36,7 @@ from support.storage_builders import (
 )
 
 
-def test_pitfall_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
+def test_pitfall_2_a_vote_is_durable_when_it_is_reported_as_durable() -> None:
     disk, storage = fresh_storage()
     storage.write(voted(1, 1, "a"))
     assert storage.durable() == 0
@@ -46,7 +46,7 @@ def test_pitfall_2_a_vote_is_durable_when_it_is_said_to_be() -> None:
 
 
 def test_pitfall_4_a_vote_and_the_entries_before_it_are_never_reordered() -> None:
-    """Whatever a crash leaves of entry, vote, entry: never the later without the earlier."""
+    """After a crash during entry, vote, entry, a later record never survives without the earlier ones."""
     disk, storage = fresh_storage(segment_bytes=10_000)
     for persist in (appended(1, 1, 1, size=700), voted(2, 2, "b"), appended(3, 2, 2, size=700)):
         storage.write(persist)
@@ -92,12 +92,12 @@ def test_pitfall_37_failed_fsync_is_terminal() -> None:
     for seq in range(3, 6):
         put(storage, appended(seq, seq, 1))
     storage.compact(1)
-    assert disk.calls == calls, "nothing is ever tried again"
+    assert disk.calls == calls, "the disk was used after the failure"
     assert storage.failure is failure
     assert storage.durable() == 1
 
 
-def test_pitfall_37_what_is_queued_when_the_disk_fails_is_never_written() -> None:
+def test_pitfall_37_queued_writes_are_dropped_when_the_disk_fails() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 10):
         put(storage, appended(index, index, 1, size=100))
@@ -113,8 +113,8 @@ def test_pitfall_37_what_is_queued_when_the_disk_fails_is_never_written() -> Non
     assert storage.durable() == 9
 
 
-def test_pitfall_37_what_a_failed_fsync_left_in_the_page_cache_is_not_trusted() -> None:
-    """The next start reads it, as the kernel shows it; so it must write it anew, or a power cut takes it away."""
+def test_pitfall_37_data_that_a_failed_fsync_left_in_the_page_cache_is_rewritten() -> None:
+    """The next start reads it from the page cache, and must write it again or lose it in a power cut."""
     disk, storage = fresh_storage()
     put(storage, voted(1, 1, "a"))
     disk.fail("sync", 1, errno.EIO)
@@ -133,13 +133,13 @@ def test_pitfall_38_names_are_durable_before_anything_is_promised() -> None:
     assert len(segments(names_only)) == 1
     meta = take_snapshot(storage, 1, 1)
     assert open_storage(power_cut(disk)).recover().snapshot == meta
-    # And over a roll.
+    # The same holds across new segments.
     for index in range(2, 12):
         put(storage, appended(index, index, 1, size=100))
         assert open_storage(power_cut(disk)).recover().batches[-1].last == index
 
 
-def test_pitfall_39_losing_all_that_was_not_synced_loses_nothing_promised() -> None:
+def test_pitfall_39_losing_all_unsynced_data_loses_nothing_acknowledged() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 40):
         put(storage, Persist(index, HardState(index, "a"), batches=[batch(index, index, size=index * 7)]))
@@ -183,7 +183,7 @@ def test_pitfall_40_damage_to_durable_data_is_corruption_and_stops_the_member() 
     assert storage.durable() == 0
     storage.close()
     assert disk.read(path, 0, 2000) == before
-    # It stays damaged, whoever starts it how often.
+    # Every later start reports the same damage.
     assert open_storage(disk, segment_bytes=2000).recover().damage == recovered.damage
 
 
@@ -201,7 +201,7 @@ def test_pitfall_40_the_entries_of_a_damaged_log_are_never_returned(snapshot: tu
     assert (recovered.snapshot, recovered.batches, recovered.commit) == (meta, [], meta.index)
 
 
-def test_pitfall_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> None:
+def test_pitfall_40_after_a_clean_stop_damage_to_the_last_record_is_corruption() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     end = record_offsets(disk, last_segment(disk))[-1]
@@ -210,7 +210,7 @@ def test_pitfall_40_after_a_clean_stop_the_very_last_record_is_covered_too() -> 
     assert open_storage(disk).recover().damage
 
 
-def test_pitfall_40_after_a_start_everything_found_is_covered() -> None:
+def test_pitfall_40_after_a_start_damage_to_any_recovered_record_is_corruption() -> None:
     disk, storage = fresh_storage()
     put(storage, appended(1, 1, 1))
     survivor = power_cut(disk)
@@ -242,8 +242,8 @@ def test_pitfall_41_stale_records_never_pass() -> None:
         assert "unfinished write" in recovered.notes[0]
 
 
-def test_pitfall_41_a_record_must_follow_the_very_one_before_it() -> None:
-    """Right seed, checksum and number, but written after another record: a write that went to the wrong place."""
+def test_pitfall_41_a_record_must_chain_to_its_predecessor() -> None:
+    """A misplaced write has the right seed, checksum and number, but was written after a different record."""
     disk, path, offsets = three_records()
     data = disk.read(path, 0, 2000)
     seed = read_segment_header(data).seed
@@ -260,7 +260,7 @@ def test_pitfall_41_a_record_must_follow_the_very_one_before_it() -> None:
     assert accepted == ["z", ""]
 
 
-def test_pitfall_41_what_follows_a_cut_tail_is_written_to_another_file() -> None:
+def test_pitfall_41_writes_after_a_torn_tail_go_to_a_new_segment() -> None:
     disk, path, offsets = three_records()
     disk.flip(path, offsets[-1] - 1)
     storage = open_storage(disk, segment_bytes=2000)
@@ -285,7 +285,7 @@ def test_pitfall_42_zeros_are_the_end_and_a_huge_length_is_rejected() -> None:
 
 
 def test_pitfall_42_zeros_in_the_middle_are_corruption() -> None:
-    """A record all zero, or its header, with a later one whole: not an end."""
+    """A zeroed record or header is not the end of the log if an intact record follows it."""
     for length in (4, RECORD_HEADER_BYTES, 150):
         disk, path, offsets = three_records()
         zero(disk, path, offsets[2], offsets[2] + length)
@@ -307,12 +307,12 @@ def test_pitfall_43_the_commit_index_is_never_ahead_of_the_log() -> None:
     assert recovered.snapshot is not None
 
 
-def test_pitfall_43_a_commit_index_ahead_of_the_log_commits_nothing_that_comes_after() -> None:
-    """It was cut to the end of the log, wherever that was by the next start: a minority's entries would be applied."""
+def test_pitfall_43_a_commit_index_ahead_of_the_log_commits_no_later_entry() -> None:
+    """It used to be clamped to the end of the log at the next start, which could apply uncommitted entries."""
     disk, storage = fresh_storage()
     put(storage, Persist(1, batches=[batch(1, 1)], commit=1000), appended(2, 2, 1))
     assert open_storage(power_cut(disk)).recover().commit == 1
-    # Nor one that somebody else wrote down.
+    # The same holds if the excessive index is already on disk.
     disk, storage = fresh_storage()
     put(storage, Persist(1, batches=[batch(1, 1)], commit=1))
     storage._log._end.commit = 1000
@@ -333,7 +333,7 @@ def test_pitfall_43_a_mark_commits_only_an_entry_that_the_log_has(index: int, te
     assert open_storage(power_cut(disk)).recover().commit == recovered
 
 
-def test_pitfall_43_the_commit_index_comes_back_over_rolls_and_restarts() -> None:
+def test_pitfall_43_the_commit_index_survives_new_segments_and_restarts() -> None:
     disk, storage = fresh_storage()
     for index in range(1, 12):
         put(storage, Persist(index, batches=[batch(index, 1, size=100)], commit=index - 1))

@@ -21,7 +21,7 @@ PROPERTIES = settings.get_profile("properties")
 
 
 def overwrite(disk: MemoryDisk, path: str, at: int, data: bytes) -> None:
-    """As if these bytes had been written there, as far as the file goes."""
+    """Overwrite the bytes at offset `at`, without extending the file."""
     present = disk.read(path, at, len(data))
     for step, (old, new) in enumerate(zip(present, data, strict=False)):
         disk.flip(path, at + step, old ^ new)
@@ -29,11 +29,11 @@ def overwrite(disk: MemoryDisk, path: str, at: int, data: bytes) -> None:
 
 @st.composite
 def harmed(draw: st.DrawFn, names: st.SearchStrategy[str], disk: MemoryDisk) -> str:
-    """Do one harm to `disk`; tell which."""
+    """Damage `disk` in one random way, and return a description of the damage."""
     name = draw(names)
     path, size = f"{PATH}/{name}", disk.size(f"{PATH}/{name}")
     what = draw(st.sampled_from(["flip", "flip", "change", "zero", "stale", "cut", "swap", "remove"]))
-    # Mostly where something is written.
+    # Prefer offsets that contain data.
     used = len(disk.read(path, 0, size).rstrip(b"\0"))
     at = draw(st.integers(0, max(used - 1, 0)) | st.integers(0, max(size - 1, 0)))
     if what == "flip":
@@ -61,10 +61,10 @@ def harmed(draw: st.DrawFn, names: st.SearchStrategy[str], disk: MemoryDisk) -> 
 
 @PROPERTIES
 @given(st.sampled_from(sorted(MADE)), st.integers(1, 4), st.data())
-def test_any_harm_is_refused_or_leaves_a_promised_state(
+def test_any_damage_is_refused_or_leaves_an_acknowledged_state(
     which: tuple[bool, int], times: int, data: st.DataObject
 ) -> None:
-    """Never data that nobody wrote, and no error but those that say what is wrong."""
+    """A start never returns data that was not written, and raises only the documented errors."""
     made = MADE[which]
     disk = made.again()
     for _ in range(times):
@@ -78,10 +78,10 @@ def test_any_harm_is_refused_or_leaves_a_promised_state(
 
 @PROPERTIES
 @given(st.sampled_from(sorted(MADE)), st.integers(1, 3), st.data())
-def test_harm_before_the_last_segment_is_refused_or_loses_nothing(
+def test_damage_before_the_last_segment_is_refused_or_loses_nothing(
     which: tuple[bool, int], times: int, data: st.DataObject
 ) -> None:
-    """Of what later segments and snapshots vouch for, nothing can go missing unseen."""
+    """Later segments and snapshots prove that the earlier data existed, so its loss is always detected."""
     made = MADE[which]
     disk = made.again()
     older = made.segments[:-1] + made.files("snapshot-")[:1]
@@ -95,7 +95,7 @@ def test_harm_before_the_last_segment_is_refused_or_loses_nothing(
 
 @PROPERTIES
 @given(st.sampled_from(sorted(MADE)), st.data())
-def test_what_is_refused_once_is_refused_again_and_left_as_it_was(which: tuple[bool, int], data: st.DataObject) -> None:
+def test_a_refused_directory_is_unchanged_and_refused_again(which: tuple[bool, int], data: st.DataObject) -> None:
     disk = MADE[which].again()
     segments = MADE[which].segments
     data.draw(harmed(st.sampled_from(segments), disk), label="harm")
@@ -104,7 +104,7 @@ def test_what_is_refused_once_is_refused_again_and_left_as_it_was(which: tuple[b
     if first.refusal:
         assert logs(disk) == before, "a log that is not trusted was changed"
         disk.restart()
-        assert start(disk).refusal == first.refusal, "another start thought better of it"
+        assert start(disk).refusal == first.refusal, "the second start had a different result"
 
 
 def logs(disk: MemoryDisk) -> dict[str, bytes]:
@@ -115,4 +115,4 @@ def test_the_undamaged_directories_match_their_description() -> None:
     for (clean, snapshots), made in MADE.items():
         assert isinstance(made, Made)
         assert len(made.segments) >= 2, f"{clean}, {snapshots}: too few segments to tell the last from the others"
-        assert is_state(start(made.again()), made.states[-1]), f"{clean}, {snapshots}: not whole to begin with"
+        assert is_state(start(made.again()), made.states[-1]), f"{clean}, {snapshots}: damaged from the start"

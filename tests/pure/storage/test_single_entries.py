@@ -22,7 +22,7 @@ SEED, HUGE = 77, NUMBER_LIMIT
 
 
 def account(reading: LogReading) -> dict[str, Any]:
-    """Everything in it, comparable."""
+    """Return the result of reading a log in a comparable form."""
     replay = reading.replay
     return {
         "state": (replay.hard_state, replay.base, replay.commit, replay.last),
@@ -34,7 +34,7 @@ def account(reading: LogReading) -> dict[str, Any]:
 
 
 def both_ways(disk: MemoryDisk, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """Read the log both ways and compare; how many entries the short one took is under "short"."""
+    """Read the log on both paths and compare the results. "short" is the number of entries on the fast path."""
     short, taken = recovery._read_single_entries, 0
 
     def counted(*arguments: Any) -> int:
@@ -51,7 +51,7 @@ def both_ways(disk: MemoryDisk, monkeypatch: pytest.MonkeyPatch) -> dict[str, An
     return {**found, "short": taken}
 
 
-def test_a_log_as_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_paths_agree_on_a_valid_log(monkeypatch: pytest.MonkeyPatch) -> None:
     disk, storage = fresh_storage(segment_bytes=1500)
     for index in range(1, 100):
         put(storage, appended(index, index, 1 + index // 30, size=index % 50))
@@ -64,8 +64,10 @@ def test_a_log_as_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def record(rng: random.Random, sequence: int, previous: int, first: int, term: int, odd: float) -> tuple[bytes, int]:
-    """One record of one entry; `odd`: how likely it is that something in it is wrong, under checksums that
-    say it is."""
+    """Return a record with one entry, and its CRC.
+
+    `odd` is the probability that each field is wrong. The checksums mostly stay valid.
+    """
 
     def maybe(usual: int, *others: int) -> int:
         return rng.choice(others) if rng.random() < odd else usual
@@ -121,7 +123,7 @@ def write(disk: MemoryDisk, number: int, data: bytes) -> None:
     disk.close(handle)
 
 
-def test_a_log_that_a_bug_wrote(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_paths_agree_on_invalid_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     taken, damaged = 0, set()
     for seed in seeds(1500):
         rng = random.Random(seed)
@@ -142,8 +144,8 @@ def test_a_log_that_a_bug_wrote(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(damaged) > 5, damaged
 
 
-def test_a_record_that_claims_more_than_there_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its checksums are those of the bytes that are there."""
+def test_a_record_longer_than_its_file_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its checksums are valid for the bytes that exist."""
     begun = checkpoint(SEED, 1, 0, 0)
     entry = struct.pack("<I", 30) + bytes(20)
     one = bytearray(make_batch(COMMANDS, 3, 1, 5, [entry], 1).data)

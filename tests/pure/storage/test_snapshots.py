@@ -93,12 +93,15 @@ def test_pitfall_37_a_pull_restarts_after_a_failed_sync() -> None:
     disk.before = fail
     snapshots._finish_pull(meta, sink, Machine().store.freeze())
     disk.before = None
-    assert storage.resume_snapshot(meta)[1] == 0, "it goes on with bytes that may never reach the disk"
+    assert storage.resume_snapshot(meta)[1] == 0, "the pull resumes with bytes that may never reach the disk"
 
 
-def test_two_that_were_compared_with_the_same_state() -> None:
-    """The second was pulled before the first took the place of that state. What came with the first and is gone in the
-    second was once never told to be gone; and what both have was told twice, at a revision that never was."""
+def test_two_snapshots_compared_with_the_same_state_give_correct_watch_events() -> None:
+    """The second snapshot was pulled before the first one was installed.
+
+    A key that only the first one has was once never reported as deleted. A key in both was reported twice, with a
+    revision that never existed.
+    """
     source, machine = Machine(), Machine()
     snapshots = Snapshots(
         SimpleNamespace(name="a"),
@@ -155,7 +158,7 @@ def test_an_empty_snapshot(storage: Either) -> None:
     assert storage.read_snapshot(5, 0, 10) == b""
 
 
-def test_one_that_is_not_what_was_written_is_refused(storage: Either) -> None:
+def test_a_snapshot_that_does_not_match_its_metadata_is_refused(storage: Either) -> None:
     sink = storage.snapshot_writer(5, 1)
     sink.write_at(0, content_of(5))
     sink.finish()
@@ -182,7 +185,7 @@ def test_a_new_writer_replaces_an_unfinished_one() -> None:
     assert not [name for name in disk.names(PATH) if name.endswith(".tmp")]
 
 
-def test_unfinished_ones_do_not_pile_up() -> None:
+def test_unfinished_snapshots_do_not_pile_up() -> None:
     disk, storage = fresh_storage()
     sinks = [storage.snapshot_writer(index, 1) for index in range(1, 10)]
     assert len([name for name in disk.names(PATH) if name.startswith("snapshot-")]) == 2
@@ -193,7 +196,7 @@ def test_unfinished_ones_do_not_pile_up() -> None:
     assert not [name for name in disk.names(PATH) if name.startswith("snapshot-")]
 
 
-def test_unfinished_ones_are_removed_at_start() -> None:
+def test_unfinished_snapshots_are_removed_at_start() -> None:
     disk, storage = fresh_storage()
     sink = storage.snapshot_writer(5, 1)
     sink.write_at(0, content_of(5))
@@ -228,11 +231,13 @@ def test_an_error_gives_the_snapshot_up_and_leaves_the_log_unharmed(kind: str, e
         recovered = open_storage(next(crash_states(disk))).recover()
         assert recovered.snapshot in (meta_of(1, 1), meta_of(2, 1))
         assert recovered.damage == ""
-    assert hit or (kind, error) == ("write", errno.ENOSPC), "a full disk costs the reserve first"
+    assert hit or (kind, error) == ("write", errno.ENOSPC), (
+        "only a write on a full disk may succeed, by releasing the reserve"
+    )
 
 
-def test_a_disk_that_fails_twice_is_no_bug_of_ours() -> None:
-    """What could not be written cannot be removed either. It once ended the member, as an internal error."""
+def test_a_failed_cleanup_after_a_failed_write_does_not_raise() -> None:
+    """The partial file cannot be removed either. This once stopped the member with an internal error."""
     disk, storage = fresh_storage()
     take_snapshot(storage, 3, 1)
     sink, _ = storage.resume_snapshot(meta_of(6, 1))
@@ -241,14 +246,14 @@ def test_a_disk_that_fails_twice_is_no_bug_of_ours() -> None:
         sink.write_at(0, b"x")
     disk.fail("unlink", 1)
     sink.abandon()
-    assert [name for name in disk.names(PATH) if "6" in name], "it is left behind"
+    assert [name for name in disk.names(PATH) if "6" in name], "the partial file should remain"
     take_snapshot(storage, 6, 1)
     assert open_storage(next(crash_states(disk))).recover().snapshot == meta_of(6, 1)
 
 
 @pytest.mark.parametrize(("kind", "nth"), [("unlink", 1), ("sync_directory", 2)])
-def test_what_goes_wrong_with_older_ones_does_not_undo_a_snapshot(kind: str, nth: int) -> None:
-    """The new one is durable by then; were the caller told that it is not kept, it would name one that is gone."""
+def test_a_failure_to_delete_older_snapshots_does_not_fail_the_new_one(kind: str, nth: int) -> None:
+    """The new one is already durable. If saving it failed, the caller would refer to an older one that is gone."""
     disk, storage = fresh_storage()
     for index in (3, 6):
         take_snapshot(storage, index, 1)
@@ -346,7 +351,7 @@ def test_snapshots_from_other_threads_while_the_log_is_written() -> None:
     assert recovered.batches[-1].last == 300
 
 
-def test_descriptions_round_trip_and_nonsense_is_refused() -> None:
+def test_metadata_round_trips_and_invalid_metadata_is_refused() -> None:
     meta = meta_of(3, 1)
     encoded = encode_meta(meta)
     assert decode_meta(encoded) == meta
@@ -377,11 +382,11 @@ def test_volatile_storage_is_durable_at_once_and_keeps_nothing() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Pulled from others, and gone on with.
+# Resuming snapshots that are pulled from other members.
 
 
 def pulled(storage: Either, upto: int, index: int = 5, size: int = 300) -> int:
-    """Take up a pull and store up to byte `upto`, in pieces; return what was held before."""
+    """Resume a pull, and store chunks up to byte `upto`. Return how many bytes were already stored."""
     meta, content = meta_of(index, 1, size), content_of(index, size)
     sink, held = storage.resume_snapshot(meta)
     for at in range(held, upto, 40):
@@ -414,7 +419,7 @@ def test_another_snapshot_of_the_same_index_restarts_the_pull(storage: Either) -
     assert pulled(storage, 120) == 0
 
 
-def test_what_was_abandoned_is_not_gone_on_with(storage: Either) -> None:
+def test_an_abandoned_pull_is_not_resumed(storage: Either) -> None:
     pulled(storage, 120)
     sink, held = storage.resume_snapshot(meta_of(5, 1))
     assert held == 120
@@ -437,14 +442,14 @@ def test_a_pull_resumes_after_restarts(gently: bool) -> None:
         disk.restart()
         storage = open_storage(disk)
         storage.recover()
-    assert len(parts(disk)) == 3, "an attempt that brought nothing leaves nothing"
+    assert len(parts(disk)) == 3, "an attempt without new bytes must leave no file"
     completed(storage)
     assert parts(disk) == []
     disk.restart()
     assert open_storage(disk).recover().snapshot == meta_of(5, 1)
 
 
-def test_a_pull_of_which_everything_was_there_is_only_finished() -> None:
+def test_a_fully_stored_pull_only_needs_finishing() -> None:
     disk, storage = fresh_storage()
     pulled(storage, 300)
     disk.restart()
@@ -454,7 +459,7 @@ def test_a_pull_of_which_everything_was_there_is_only_finished() -> None:
     completed(storage)
 
 
-def test_one_that_was_finished_but_not_saved_is_gone_on_with_too() -> None:
+def test_a_pull_that_was_finished_but_not_saved_is_resumed() -> None:
     disk, storage = fresh_storage()
     pulled(storage, 300)
     storage.resume_snapshot(meta_of(5, 1))[0].finish()
@@ -464,7 +469,7 @@ def test_one_that_was_finished_but_not_saved_is_gone_on_with_too() -> None:
     completed(storage)
 
 
-def test_only_the_newest_pull_is_kept_and_only_while_it_is_of_use() -> None:
+def test_only_the_newest_pull_is_kept_and_only_while_it_is_needed() -> None:
     disk, storage = fresh_storage()
     pulled(storage, 120, index=5)
     pulled(storage, 120, index=9)
@@ -477,16 +482,16 @@ def test_only_the_newest_pull_is_kept_and_only_while_it_is_of_use() -> None:
     storage = open_storage(disk)
     storage.recover()
     take_snapshot(storage, 9, 1)
-    assert parts(disk) == [], "the member came so far by itself"
+    assert parts(disk) == [], "the member took this snapshot itself"
     pulled(storage, 120, index=12)
     disk.restart()
     storage = open_storage(disk)
     storage.recover()
-    assert pulled(storage, 120, index=13) == 0, "another one is offered"
+    assert pulled(storage, 120, index=13) == 0, "a different snapshot must start at offset 0"
     assert [name.split(".")[0] for name in parts(disk)] == ["snapshot-00000000000000000013"]
 
 
-def test_a_part_with_a_hole_before_it_is_no_use() -> None:
+def test_a_part_after_a_missing_part_is_discarded() -> None:
     disk, storage = fresh_storage()
     for upto in (120, 160, 280):
         pulled(storage, upto)
@@ -507,7 +512,7 @@ def _restarted(disk: MemoryDisk) -> MemoryDisk:
     return disk
 
 
-def test_names_that_are_no_parts_are_left_alone() -> None:
+def test_files_with_similar_names_are_left_alone() -> None:
     disk, storage = fresh_storage()
     pulled(storage, 120)
     (name,) = parts(disk)
@@ -520,13 +525,13 @@ def test_names_that_are_no_parts_are_left_alone() -> None:
     assert pulled(storage, 160) == 120
 
 
-def test_whatever_a_power_cut_leaves_of_a_pull_is_found_out() -> None:
+def test_a_pull_damaged_by_power_cuts_is_detected() -> None:
     for seed in seeds(40):
         pull_through_power_cuts(seed)
 
 
 def pull_through_power_cuts(seed: int) -> None:
-    """Bytes of a pull are not synced, so any may be missing. The whole is right, or it is known not to be."""
+    """A pull is not synced, so any bytes may be missing. The hash must match exactly if the content is right."""
     rng = random.Random(seed)
     disk, storage = fresh_storage()
     meta, content = meta_of(5, 1, 3000), content_of(5, 3000)
@@ -547,7 +552,7 @@ def pull_through_power_cuts(seed: int) -> None:
     assert parts(disk) == []
 
 
-def test_no_room_for_a_pull_is_said_and_harms_nothing() -> None:
+def test_a_full_disk_fails_a_pull_and_harms_nothing_else() -> None:
     disk, storage = fresh_storage()
     pulled(storage, 120)
     disk.fail("create", 1, errno.ENOSPC)
@@ -557,9 +562,8 @@ def test_no_room_for_a_pull_is_said_and_harms_nothing() -> None:
     assert storage.failure is None
 
 
-def test_a_large_one_is_synced_bit_by_bit() -> None:
-    """Or the next sync of the log would wait for all of it. One that is pulled is written by the thread that syncs it
-    nowhere but at the end."""
+def test_a_large_snapshot_is_synced_incrementally() -> None:
+    """Otherwise the log's next sync would wait for all of it. A pulled snapshot is synced only at its end."""
     disk, storage = fresh_storage()
     piece = bytes(256 << 10)
     pulled = storage.resume_snapshot(meta_of(6, 1, size=20 * len(piece)))[0]

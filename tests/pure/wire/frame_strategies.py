@@ -43,7 +43,7 @@ name = st.sampled_from(["!", "b", "a-b.c:7400", "n" * 63])
 
 @st.composite
 def appends(draw: st.DrawFn) -> Append:
-    """Many batches or none, up to the very last index, term and time there may be."""
+    """Generate an append with no or many batches, up to the maximum index, term and time."""
     counts = draw(st.sampled_from([[], [1], [3, 1], [1] * 40, [200]]))
     room = LAST - sum(counts)
     prev_index = draw(st.sampled_from([0, 1, 1 << 32, room]))
@@ -98,7 +98,7 @@ EXTREMES: st.SearchStrategy[AnyMessage] = st.one_of(
 
 @st.composite
 def damaged(draw: st.DrawFn, whole: st.SearchStrategy[bytes]) -> bytes:
-    """Noise, or one whole frame with something done to it, or two cut and put together."""
+    """Generate random bytes, a corrupted frame, or a splice of two frames."""
     what = draw(st.sampled_from(["noise", "cut", "flip", "splice", "insert", "delete", "forge", "begin"]))
     if what == "noise":
         return draw(st.binary(max_size=200))
@@ -127,10 +127,10 @@ def damaged(draw: st.DrawFn, whole: st.SearchStrategy[bytes]) -> bytes:
 
 @st.composite
 def forged(draw: st.DrawFn, frame: bytes) -> bytes:
-    """A sender with a grudge: wrong inside, length and checksum made to fit."""
+    """Generate a frame with invalid contents, but a correct length and checksum."""
     changed = bytearray(frame)
     body = frames.HEADER_BYTES + frame[13] + frame[14]
-    # Kind, lengths and what is reserved; the fixed fields; anywhere.
+    # The ranges to change: header bytes 12 to 15, the fixed fields, or anything after the frame's length.
     ranges = [(12, 16), (body, body + 34), (12, len(frame))]
     low, high = draw(st.sampled_from(ranges))
     at = min(draw(st.integers(low, high - 1)), len(frame) - 1)

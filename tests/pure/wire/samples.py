@@ -151,7 +151,7 @@ def since(message: AnyMessage) -> int:
 
 
 def summed_again(frame: bytes | bytearray, covered: int | None = None) -> bytes:
-    """`frame` as a sender with a bug, not a bad line, would send it: length and crc right."""
+    """Return `frame` with a correct length and CRC, as a buggy sender would send it."""
     changed = bytearray(frame)
     struct.pack_into("<I", changed, 8, len(changed))
     struct.pack_into("<I", changed, 4, zlib.crc32(changed[8:covered], zlib.crc32(changed[:4])))
@@ -180,7 +180,7 @@ def appends(draw: st.DrawFn) -> Append:
 
 @st.composite
 def memberships(draw: st.DrawFn) -> Membership:
-    """Any there can be, also in the middle of a change; with at least one voter."""
+    """Generate any valid membership with at least one voter, including joint ones."""
     spoken = st.integers(0, 255)
     voters = st.builds(MemberRecord, texts, u64, st.just(True), protocol=spoken)
     others = st.builds(MemberRecord, texts, u64, st.just(False), st.booleans(), protocol=spoken)

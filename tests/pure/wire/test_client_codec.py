@@ -148,14 +148,14 @@ def refused(decode: Callable[[bytes, Identity], Any], frame: bytes, receiver: Id
 
 
 def body_of(message: ClientMessage, fields: Any) -> bytes:
-    """A frame that is whole, but for its body."""
+    """Return a valid frame of the same kind as `message`, with `fields` as its body."""
     frame = from_client(message)
     start = frames.HEADER_BYTES + len(CLIENT.name) + 1
     return summed_again(frame[:start] + (fields if type(fields) is bytes else msgpack.packb(fields)))
 
 
 @given(FROM_CLIENT)
-def test_what_a_client_says_arrives(message: ClientMessage) -> None:
+def test_messages_from_a_client_round_trip(message: ClientMessage) -> None:
     found = decode_from_client(from_client(message), HOME)
     assert (found.sender, found.message, type(found.message)) == (CLIENT, message, type(message))
 
@@ -166,7 +166,7 @@ def test_messages_from_a_member_round_trip(message: ClientMessage) -> None:
 
 
 @given(FROM_CLIENT, FROM_HOME)
-def test_nothing_goes_the_wrong_way_or_is_taken_for_a_members(said: ClientMessage, answered: ClientMessage) -> None:
+def test_each_decoder_rejects_the_frames_of_the_other_decoders(said: ClientMessage, answered: ClientMessage) -> None:
     assert refused(decode_from_member, encode(CLIENT, "a", said), HOME) == "kind"
     assert refused(decode_from_client, encode(HOME, CLIENT.name, answered), CLIENT) == "kind"
     assert refused(peer_codec.decode, from_client(said, CLIENT), HOME) == "kind"
@@ -197,7 +197,7 @@ def test_no_body_raises_anything_but_bad_frame(kind: int, body: bytes) -> None:
         reason = error.reason
     else:
         reason = "none"
-        # What is believed says what would have been written.
+        # An accepted message must round-trip.
         assert decode_from_client(from_client(found.message), HOME) == found
     assert reason in ("field", "none")
 
@@ -231,11 +231,11 @@ def test_every_message_has_a_kind_of_its_own() -> None:
         (CLIENT._replace(max_version=0), HOME, "field"),
     ],
 )
-def test_whose_frame_it_is(sender: Identity, receiver: Identity, reason: str) -> None:
+def test_a_wrong_sender_recipient_or_group_is_rejected(sender: Identity, receiver: Identity, reason: str) -> None:
     assert refused(decode_from_client, from_client(Renew(1, 2), sender), receiver) == reason
 
 
-def test_only_a_hello_may_leave_the_group_open() -> None:
+def test_only_a_hello_may_omit_the_group() -> None:
     unknown_peer = CLIENT._replace(fingerprint=0, group_number=0)
     assert decode_from_client(from_client(Hello(1, "client"), unknown_peer, ""), HOME).sender == unknown_peer
     assert decode_from_member(from_home(Busy("frame", 0, "hello")), unknown_peer).sender == HOME
@@ -273,7 +273,7 @@ def test_a_field_out_of_its_range(fields: Any) -> None:
 
 @pytest.mark.parametrize("field", [b"\xff" * (4 << 20), "\0" * (4 << 20), [[[5] * 1000] * 1000] * 4])
 def test_the_reason_is_short_however_long_the_field(field: Any) -> None:
-    """It is logged; and to write it all out took the home three times as long as to read the frame."""
+    """The reason is logged. Formatting the whole field took three times as long as reading the frame."""
     with pytest.raises(BadFrame) as caught:
         decode_from_client(body_of(Hello(1, "client"), (field, "client")), HOME)
     assert len(str(caught.value)) < 300
@@ -298,7 +298,7 @@ def test_few_bytes_cannot_become_many_objects() -> None:
     assert refused(decode_from_member, answer, CLIENT) == "field"
 
 
-#: Arrays in arrays, as wide as they may be, as deep as msgpack goes, or as many as there is room for.
+#: Nested arrays with the maximum width, depth or count.
 BOMBS = {
     "wide": b"\xdc\x04\x00" * 20_000,
     "deep": (b"\x91" * 900 + b"\x90") * 70,
@@ -310,8 +310,8 @@ BOMBS = {
 @pytest.mark.parametrize("start", [b"\x93\x01\x00", b"\x93\x01\x00\xdc\x04\x00", b"\x96\x01\xa3get", b"\x93\x01\xa0"])
 @pytest.mark.parametrize("size", [250, 60_000])
 @pytest.mark.parametrize("bomb", BOMBS.values(), ids=BOMBS)
-def test_a_hostile_body_takes_no_memory_to_speak_of(bomb: bytes, size: int, start: bytes) -> None:
-    """Whatever message it says it is. 60 kB could be 8 MB for a moment, and take milliseconds of everybody's time."""
+def test_a_hostile_body_takes_little_memory(bomb: bytes, size: int, start: bytes) -> None:
+    """For every kind of message. 60 kB could once expand to 8 MB, and block the member for milliseconds."""
     for kind in sorted(client_codec._FROM_CLIENT):
         frame = bytearray(body_of(Bye(), start + bomb[:size]))
         frame[12] = kind
@@ -332,7 +332,7 @@ def test_long_lists_are_read_as_short_ones(entries: list[bytes], noise: bytes, c
         assert refused(decode_from_client, body_of(message, bad), HOME) == "field"
 
 
-def test_only_commands_make_a_long_frame() -> None:
+def test_only_a_submit_may_have_a_long_frame() -> None:
     long = "k" * client_codec.MESSAGE_BYTES_MAX
     assert (
         refused(decode_from_client, body_of(QueryRequest(1, "get"), (1, "get", (long,), False, 0, 9)), HOME) == "length"

@@ -71,7 +71,7 @@ from support.work import events
 
 
 def refused(frame: bytes, receiver: Identity = B) -> str:
-    """Why `frame` is refused; a failure of the test when it is not, or for anything but BadFrame."""
+    """Assert that decoding `frame` raises `BadFrame`, and return the reason."""
     with pytest.raises(BadFrame) as caught:
         decode(frame, receiver)
     assert caught.value.reason in frames.REASONS
@@ -80,7 +80,7 @@ def refused(frame: bytes, receiver: Identity = B) -> str:
 
 
 def decode_or_reject(frame: bytes) -> PeerEnvelope | str:
-    """What is in `frame`, or why it is refused; any other exception passes through."""
+    """Return the decoded frame, or the reason for its rejection. Any other exception propagates."""
     try:
         return decode(frame, B)
     except BadFrame as error:
@@ -88,7 +88,7 @@ def decode_or_reject(frame: bytes) -> PeerEnvelope | str:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# There and back.
+# Round trips.
 
 
 @settings.get_profile("properties")
@@ -108,7 +108,7 @@ def test_a_message_comes_back_as_it_was_sent(
 # ---------------------------------------------------------------------------------------------------------------------
 # Versions.
 
-#: Of a release to come, which speaks one version more.
+#: The maximum protocol version of a future release.
 NEXT = NEWEST + 1
 NEXT_A, NEXT_B = A._replace(max_version=NEXT), B._replace(max_version=NEXT)
 
@@ -126,14 +126,14 @@ def test_a_frame_uses_the_cluster_version_and_carries_the_senders_maximum(
 
 @pytest.mark.parametrize("message", SAMPLES.values(), ids=SAMPLES)
 def test_newer_software_talks_to_older_in_the_older_version(message: AnyMessage) -> None:
-    """Both ways: the older reads what the newer says, learns that it speaks more, and is understood."""
+    """In both directions. The older member also learns that the newer one supports a higher version."""
     heard = decode(encode(NEXT_A, B.name, message, version=NEWEST), B)
     assert (heard.message, heard.sender.max_version) == (message, NEXT)
     heard = decode(encode(A, B.name, message, version=NEWEST), NEXT_B)
     assert (heard.message, heard.sender.max_version) == (message, NEWEST)
 
 
-def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
+def test_an_unsupported_version_is_rejected_with_the_supported_range() -> None:
     frame = encode(NEXT_A, B.name, SAMPLES["heartbeat"], version=NEXT)
     with pytest.raises(
         BadFrame,
@@ -148,7 +148,7 @@ def test_a_version_that_is_not_spoken_is_refused_by_that_name() -> None:
 
 
 @pytest.mark.parametrize(("version", "max_version"), [(NEXT, NEWEST), (0, NEWEST), (1, 0)])
-def test_nothing_is_said_in_a_version_the_sender_does_not_speak(version: int, max_version: int) -> None:
+def test_a_sender_cannot_encode_a_version_that_it_does_not_support(version: int, max_version: int) -> None:
     with pytest.raises(ValueError, match="using protocol version"):
         encode(A._replace(max_version=max_version), "b", SAMPLES["heartbeat"], version=version)
 
@@ -185,7 +185,7 @@ def test_a_message_is_neither_sent_nor_accepted_before_its_version(monkeypatch: 
     assert refused(summed_again(older), NEXT_B) == "kind"
 
 
-#: What has a tail of its own.
+#: Messages with a variable-length tail that is not counted as payload.
 MAY_BE_LONGER = (
     *(SnapshotOffer, TransferRefused, Unknown, Introduction, MemberAlive, PaxosMessages, ChangeRequest, ChangeResponse),
     *(Keepalives, KeepaliveResponses, Seek, SeekResponse, BootstrapMessage, Referral, HealthReport, SurveyReport),
@@ -195,7 +195,7 @@ FRAME_OVERHEAD_BYTES = frames.HEADER_BYTES + 2 * NAME_BYTES_MAX + 64
 
 
 @given(MESSAGES)
-def test_a_frame_adds_no_more_than_it_says(message: AnyMessage) -> None:
+def test_the_overhead_of_a_frame_is_bounded(message: AnyMessage) -> None:
     carried = getattr(message, "batches", getattr(message, "entries", getattr(message, "data", b"")))
     blobs = [carried] if isinstance(carried, bytes) else [getattr(item, "data", item) for item in carried]
     overhead = len(encode(A._replace(name="n" * 253), "m" * 253, message, version=NEWEST)) - sum(map(len, blobs))
@@ -229,16 +229,16 @@ def test_a_long_reason_is_cut_between_characters() -> None:
     assert envelope.message == Unknown(1, "x" + "ß" * (peer_codec.TEXT_BYTES_MAX // 2 - 1))
 
 
-def test_a_field_out_of_range_is_refused_where_it_was_made() -> None:
+def test_a_field_out_of_range_fails_at_encoding() -> None:
     with pytest.raises(struct.error):
         sent(Heartbeat(-1, 0, 0))
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# Who is who.
+# Identities.
 
 
-def test_a_fingerprint_is_of_names_not_of_their_order() -> None:
+def test_a_fingerprint_depends_on_the_names_but_not_their_order() -> None:
     assert fingerprint("orders", {"c": "tcp://1", "a": "tcp://2", "b": "tcp://3"}) == FOUNDING
     others = {fingerprint("order", "abc"), fingerprint("orders", "ab"), fingerprint("ordersa", "bc"), FOUNDING}
     assert len(others) == 4
@@ -278,7 +278,7 @@ def test_pitfall_48_a_frame_of_another_cluster_is_dropped_before_its_body_is_rea
 
 
 def test_another_group_may_only_send_responses() -> None:
-    """Nobody else knows its incarnation. Such an answer is not answered itself; all else may be."""
+    """Only a peer that this member contacted knows its incarnation. A rejection is never answered, other frames are."""
     unknown_peer = A._replace(fingerprint=1)
     answer = encode(unknown_peer, "b", Unknown(5, "who?"), recipient_incarnation=B.incarnation)
     assert decode(answer, B) == PeerEnvelope(unknown_peer, Unknown(5, "who?"))
@@ -294,7 +294,7 @@ def test_another_group_may_only_send_responses() -> None:
 
 
 def test_a_frame_for_another_member_is_dropped() -> None:
-    """Two members that swapped addresses: a heartbeat vouches for one follower's log (pitfall 17), and no other's."""
+    """If two members swap addresses, each must ignore heartbeats that vouch for the other's log (pitfall 17)."""
     assert refused(sent(SAMPLES["heartbeat"]), B._replace(name="c")) == "recipient"
 
 
@@ -305,7 +305,7 @@ def test_pitfall_46_a_frame_for_the_former_owner_of_a_name_is_dropped() -> None:
 
 
 @pytest.mark.parametrize("sender", [A._replace(name=""), A._replace(name="a b"), A._replace(incarnation=0)])
-def test_a_sender_that_cannot_be_is_dropped(sender: Identity) -> None:
+def test_an_invalid_sender_is_dropped(sender: Identity) -> None:
     assert refused(sent(SAMPLES["heartbeat"], sender)) == "sender"
 
 
@@ -316,7 +316,7 @@ def test_a_sender_of_non_ascii_name_is_dropped() -> None:
 
 
 # ---------------------------------------------------------------------------------------------------------------------
-# What is not believed.
+# Invalid frames.
 
 
 @pytest.mark.parametrize("name", SAMPLES)
@@ -352,7 +352,7 @@ def test_a_reader_accepts_what_decode_accepts(name: str) -> None:
 
 @pytest.mark.parametrize("name", SAMPLES)
 def test_wrong_bytes_under_a_right_checksum_never_raise_anything_else(name: str) -> None:
-    """A sender with a bug, or with a grudge: any byte, any value, length and crc made to fit."""
+    """A buggy or malicious sender may set any byte to any value, with a correct length and CRC."""
     frame = sent(SAMPLES[name])
     kind = next(kind for kind in peer_codec._KINDS.values() if kind.build is type(SAMPLES[name]))
     covered = frames.HEADER_BYTES + 2 + kind.fixed.size if kind.tail and kind.tail.own_crc else None
@@ -365,7 +365,7 @@ def test_wrong_bytes_under_a_right_checksum_never_raise_anything_else(name: str)
 
 
 def believed_or_refused(frame: bytes) -> None:
-    """Either a BadFrame, or a message that is encoded to the same bytes again: nothing was ignored."""
+    """Check that `frame` is rejected, or encodes to the same bytes again, which shows that no byte was ignored."""
     envelope = decode_or_reject(frame)
     if isinstance(envelope, str):
         return
@@ -389,7 +389,7 @@ def test_random_bodies_of_every_kind_never_raise_anything_else(name: str, kind: 
     believed_or_refused(summed_again(frame, frames.HEADER_BYTES + 2 + 32))
 
 
-def test_an_unknown_kind_is_refused_by_that_name() -> None:
+def test_an_unknown_kind_is_rejected() -> None:
     for kind in set(range(256)) - peer_codec._KINDS.keys():
         frame = bytearray(sent(SAMPLES["heartbeat"]))
         frame[12] = kind
@@ -449,7 +449,7 @@ def test_batches_that_do_not_follow_each_other_are_refused(batches: list[Batch],
     assert refused(sent(Append(5, 10, 3, 9, 21, batches))) == "batch", why
 
 
-def test_an_index_that_could_not_be_counted_on_from_is_refused() -> None:
+def test_an_append_that_passes_the_maximum_index_is_refused() -> None:
     at_end = Append(5, frames.NUMBER_LIMIT - 2, 3, 0, 0, [batch(frames.NUMBER_LIMIT - 1, b"x", b"y")])
     assert refused(sent(at_end)) == "batch"
 
@@ -481,5 +481,5 @@ def hostile() -> Iterator[tuple[str, bytes]]:
 
 @pytest.mark.parametrize(("name", "frame"), list(hostile()), ids=lambda value: value if isinstance(value, str) else "")
 def test_the_work_for_a_hostile_frame_is_bounded(name: str, frame: bytes) -> None:
-    """A few lines for each byte at most. Well-formed ones take most."""
+    """Decoding executes fewer than two lines per byte. Well-formed frames take the most."""
     assert events(lambda: decode_or_reject(frame)) < 2 * len(frame)

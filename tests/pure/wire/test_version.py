@@ -11,7 +11,7 @@ from coord._consensus.wire import version as protocol
 
 def test_the_table_fits_the_versions() -> None:
     assert FIRST_PROTOCOL <= protocol.OLDEST <= protocol.NEWEST < 256
-    # One that all spoken versions allow needs no asking any more, and one beyond them nobody can use.
+    # A feature of every supported version needs no check, and one beyond the newest version could never be used.
     assert all(protocol.OLDEST < since <= protocol.NEWEST for since in protocol.features.values())
 
 
@@ -29,7 +29,7 @@ def test_an_unknown_feature_is_a_bug() -> None:
     ("in_force", "oldest", "max_version", "fits"),
     [(1, 1, 1, True), (1, 1, 2, True), (2, 1, 2, True), (2, 2, 3, True), (2, 1, 1, False), (1, 2, 3, False)],
 )
-def test_who_can_be_a_member(in_force: int, oldest: int, max_version: int, fits: bool) -> None:
+def test_a_member_must_support_the_cluster_version(in_force: int, oldest: int, max_version: int, fits: bool) -> None:
     assert (protocol.objection(in_force, max_version, oldest) == "") is fits
 
 
@@ -49,7 +49,7 @@ def test_the_error_for_a_new_member_gives_both_versions_and_the_remedy() -> None
     assert "upgrade all members to the newest release that still supports version 2" in problem
 
 
-def test_this_software_is_what_is_checked() -> None:
+def test_the_check_defaults_to_this_releases_newest_version() -> None:
     protocol.check(protocol.NEWEST)
     with pytest.raises(coord.IdentityError, match=rf"supports only up to {protocol.NEWEST}\."):
         protocol.check(protocol.NEWEST + 1)

@@ -28,7 +28,7 @@ whole = st.sampled_from([sent(sample) for sample in SAMPLES.values()]) | (MESSAG
 
 
 def decode_or_reject(frame: bytes, receiver: Identity = B) -> PeerEnvelope | str:
-    """What is in `frame`, or the counted reason why it is refused; any other exception passes through."""
+    """Return the decoded frame, or the counted reason for its rejection. Any other exception propagates."""
     try:
         return decode(frame, receiver)
     except BadFrame as error:
@@ -46,24 +46,24 @@ def test_every_field_at_its_limits_comes_back(
     receiver = Identity(recipient, 7, FOUNDING, group_number, slot)
     for meant in (0, 7):
         envelope = decode(encode(sender, recipient, message, recipient_incarnation=meant, version=NEWEST), receiver)
-        assert (envelope.sender, envelope.message) == (sender, message), "another message came out"
-        assert type(envelope.message) is type(message), "another kind of message came out"
+        assert (envelope.sender, envelope.message) == (sender, message), "the decoded message differs"
+        assert type(envelope.message) is type(message), "the decoded message has another type"
 
 
 @PROPERTIES
 @given(damaged(whole) | whole.flatmap(forged))
-def test_whatever_arrives_is_a_message_as_encoded_or_a_counted_refusal(frame: bytes) -> None:
+def test_any_frame_is_accepted_exactly_or_rejected_with_a_counted_reason(frame: bytes) -> None:
     found = decode_or_reject(frame)
     if isinstance(found, PeerEnvelope):
         meant = int.from_bytes(frame[44:52], "little")
         again = encode(found.sender, "b", found.message, recipient_incarnation=meant, version=frame[3])
-        assert again == frame, "a message was believed that is not as it is written: something was ignored"
+        assert again == frame, "the accepted frame encodes differently, so some bytes were ignored"
 
 
 @PROPERTIES
 @given(frame=whole, place=st.floats(0, 1, exclude_max=True), bits=st.integers(1, (1 << 32) - 1))
 def test_a_burst_of_up_to_four_bytes_is_always_noticed(frame: bytes, place: float, bits: int) -> None:
-    """What crc32 promises, of any frame, whichever of its parts a burst hits."""
+    """CRC-32 guarantees this for any part of any frame."""
     at = int(place * len(frame))
     changed = bytearray(frame)
     for step, mask in enumerate(bits.to_bytes(4, "little")):
@@ -75,8 +75,10 @@ def test_a_burst_of_up_to_four_bytes_is_always_noticed(frame: bytes, place: floa
 
 @PROPERTIES
 @given(one=whole, other=whole, data=st.data())
-def test_a_splice_is_refused_or_made_of_whole_summed_parts(one: bytes, other: bytes, data: st.DataObject) -> None:
-    """A batch carries its own checksum and stays what it is; what is before the batches is summed as one."""
+def test_a_splice_of_two_frames_is_rejected_or_consists_of_their_intact_parts(
+    one: bytes, other: bytes, data: st.DataObject
+) -> None:
+    """Each batch has its own checksum, and one more checksum covers everything before the batches."""
     cut = data.draw(st.integers(0, len(one)), label="up to")
     resume = data.draw(st.sampled_from([cut, max(0, len(other) - len(one) + cut)]), label="from")
     found = decode_or_reject(one[:cut] + other[resume:])
@@ -86,13 +88,13 @@ def test_a_splice_is_refused_or_made_of_whole_summed_parts(one: bytes, other: by
     if isinstance(found.message, Append):
         parts = [source for source in sources if isinstance(source, Append)]
         known = {batch.data for part in parts for batch in part.batches}
-        assert {batch.data for batch in found.message.batches} <= known, "a batch that nobody sent"
+        assert {batch.data for batch in found.message.batches} <= known, "a batch that neither frame contains"
         heads = [(part.term, part.prev_index, part.prev_term, part.commit, part.round) for part in parts]
         message = found.message
         head = (message.term, message.prev_index, message.prev_term, message.commit, message.round)
-        assert head in heads, "a head that nobody sent"
+        assert head in heads, "a header that neither frame contains"
     else:
-        assert found.message in sources, "a message that nobody sent"
+        assert found.message in sources, "a message that neither frame contains"
 
 
 @st.composite
@@ -126,13 +128,13 @@ def test_batches_are_accepted_if_they_are_consecutive(message: Append) -> None:
     if follows and fits:
         assert isinstance(found, PeerEnvelope), f"a good message was refused: {found}"
     else:
-        assert found == "batch", f"entries {entries} in term {message.term} were believed"
+        assert found == "batch", f"entries {entries} in term {message.term} were accepted"
 
 
 @PROPERTIES
 @given(whole, st.builds(Identity, name, unsigned, st.sampled_from([FOUNDING, 0, 1]), unsigned, slot, st.just(NEWEST)))
 def test_a_frame_for_another_recipient_is_rejected(frame: bytes, receiver: Identity) -> None:
-    """But who is of no group believes an Introduction."""
+    """The exception is an Introduction, which a member without a group accepts."""
     found = decode_or_reject(frame, receiver)
     may_join = isinstance(decode(frame, B).message, Introduction) and not receiver.group_number
     if not frames.same_cluster(A, receiver) and not may_join:
